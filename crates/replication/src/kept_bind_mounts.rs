@@ -22,11 +22,16 @@ use std::time::Duration;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Asks the nodes on which `next` would stop a task of the service `present` about the bind mounts that both have. The
-/// names differ if a release renames the service.
+/// names differ if a release renames the service. If `is_rollback`, the directories that it returns to count too.
 ///
 /// # Errors
 /// A node would reject the successor. One that does not respond is no error.
-pub async fn check_kept_bind_mounts(control: &ControlApi, present: &str, next: &ServiceSpec) -> Result<()> {
+pub async fn check_kept_bind_mounts(
+    control: &ControlApi,
+    present: &str,
+    next: &ServiceSpec,
+    is_rollback: bool,
+) -> Result<()> {
     let Some(service) = control.service(present).ok().filter(|it| it.spec.name == present) else { return Ok(()) };
     if !stops_tasks_first(&service.spec, next) {
         return Ok(());
@@ -35,7 +40,7 @@ pub async fn check_kept_bind_mounts(control: &ControlApi, present: &str, next: &
     for task in control.tasks_of_service(&service.id) {
         if task.is_active()
             && task.status.state == TaskState::Running
-            && let Some(kept) = with_only_kept_bind_mounts(&task, next)
+            && let Some(kept) = with_only_kept_bind_mounts(&task, next, is_rollback)
         {
             by_node.insert(task.node_id.clone(), kept);
         }
@@ -61,11 +66,15 @@ fn stops_tasks_first(present: &ServiceSpec, next: &ServiceSpec) -> bool {
 
 /// Leaves out the bind mounts that are new in `next`, because a limited identity must not learn which paths a node has.
 /// Returns `None` if no others remain.
-fn with_only_kept_bind_mounts(task: &Task, next: &ServiceSpec) -> Option<Task> {
+fn with_only_kept_bind_mounts(task: &Task, next: &ServiceSpec, is_rollback: bool) -> Option<Task> {
     let mut mounts: Vec<Mount> = next.task.container.mounts.iter().filter_map(required_mount).collect();
     let earlier = || task.spec.container.mounts.iter().filter_map(required_mount);
-    mounts.retain(|new| new.kind == MountKind::Bind && earlier().any(|old| old.source == new.source));
     let mut labels = next.task.container.labels.clone();
+    let would_be_created =
+        |mount: &Mount| labels.get(&path_label(&mount.target)).is_some_and(|kind| kind == PathKind::Host.name());
+    let is_known =
+        |new: &Mount| earlier().any(|old| old.source == new.source) || (is_rollback && would_be_created(new));
+    mounts.retain(|new| new.kind == MountKind::Bind && is_known(new));
     labels.retain(|key, kind| kind == PathKind::Host.name() && mounts.iter().any(|it| *key == path_label(&it.target)));
     // The node creates a missing directory that has such a label. That is wrong only if the task has written to it.
     mounts.retain(|mount| {
@@ -87,7 +96,7 @@ async fn ask_node(control: &ControlApi, task: &Task) -> Result<()> {
     let response = tokio::time::timeout(CHECK_TIMEOUT, NodeClient::new(control, &task.node_id).check_task(task)).await;
     match response.unwrap_or_else(|_| Err(Error::unavailable("the node does not respond"))) {
         Ok(TaskCheck { rejection: Some(reason), .. }) => Err(Error::conflict(format!(
-            "service {service} could not start again on node {node} with what it has mounted, and so is not stopped: \
+            "service {service} could not start again on node {node} with its bind mounts, and so is not stopped: \
              {reason}. Correct that on the node, or the path in the service"
         ))),
         Ok(_) => Ok(()),

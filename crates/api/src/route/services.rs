@@ -272,7 +272,7 @@ pub(crate) async fn update(
     }
     let previous = stored.as_deref().filter(|it| !is_undone_already(it)).and_then(|it| it.previous_spec.as_deref());
     if let Some(next) = if rollback { previous } else { Some(&spec) } {
-        Box::pin(skep_replication::check_kept_bind_mounts(&control, &next.name, next)).await?;
+        Box::pin(skep_replication::check_kept_bind_mounts(&control, &next.name, next, rollback)).await?;
     }
     // The client's object version also guards against changes since the reads above.
     let version = query.swarm_object_version()?;

@@ -62,7 +62,7 @@ pub(crate) async fn check_room(
         let replaced =
             if control.service(&spec.name).is_ok() { slice::from_ref(&spec.name) } else { &request.vacating };
         for present in replaced {
-            skep_replication::check_kept_bind_mounts(&control, present, spec).await?;
+            skep_replication::check_kept_bind_mounts(&control, present, spec, false).await?;
         }
     }
     no_content_response()

@@ -58,11 +58,24 @@ pub(super) fn describe_aftermath(plan: &Plan, sent: &[String], removed: &[String
                 ));
             }
         }
+        if own.is_some_and(|old| is_first_move(&old.spec, &change.spec)) {
+            lines.push(format!(
+                "WARNING: service {name} stays on the node that this release has named, with the directories there. \
+                 If it ran elsewhere before, return to that data with skep service update --constraint-add \
+                 node.hostname==NODE {name}"
+            ));
+        }
         if own.is_some_and(|old| is_stopped(&old.spec)) && !is_stopped(&change.spec) {
             lines.push(format!("Service {name} is stopped again. To start it: skep service start {name}"));
         }
     }
     lines
+}
+
+/// Whether only `new` names the node of their directories. Going back to `old` then gives no reason to leave that node.
+fn is_first_move(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let is_pinned = |spec: &ServiceSpec| spec.task_template.constraints().iter().any(|it| names_a_node(it));
+    is_pinned(new) && !is_pinned(old) && share_written_directory(old, new)
 }
 
 fn is_stopped(spec: &ServiceSpec) -> bool {
@@ -74,6 +87,21 @@ mod tests {
     use super::*;
     use crate::testing::decode_test_json;
     use serde_json::json;
+
+    #[test]
+    fn a_failed_move_without_an_earlier_constraint_says_how_to_return() {
+        let service = |constraints: &[&str]| {
+            let container = json!({"Mounts": [{"Type": "bind", "Source": "/srv/db", "Target": "/data"}]});
+            let task = json!({"ContainerSpec": container, "Placement": {"Constraints": constraints}});
+            json!({"Spec": {"Name": "db", "TaskTemplate": task}})
+        };
+        let lines = |before: &[&str]| {
+            let plan = json!({"Changes": [service(&["node.hostname==new"])], "Before": {"db": service(before)}});
+            describe_aftermath(&decode_test_json(plan), &["db".to_owned()], &[]).join("\n")
+        };
+        assert!(lines(&[]).ends_with("--constraint-add node.hostname==NODE db"));
+        assert_eq!(lines(&["node.hostname==old"]), "");
+    }
 
     #[test]
     fn a_failed_release_names_the_volume_that_it_leaves_and_the_service_that_it_stops() {

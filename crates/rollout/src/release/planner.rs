@@ -300,6 +300,7 @@ fn finish_rollback(plan: &Plan, state: &mut State) {
         state.rollback_failures.join("; ")
     );
     finish_failure(plan, state, FAILED, &now);
+    state.errors.extend(data_moves::describe_aftermath(plan, &state.sent, &state.removed));
 }
 
 /// `now` says what the stack runs.

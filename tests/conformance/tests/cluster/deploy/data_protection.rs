@@ -133,8 +133,10 @@ pub(super) fn rollback_of_a_move_to_empty_data(lab: &Lab) -> Result<()> {
     project.write("compose.yaml", &compose("", "").replace("  wiki:", "  pages:"))?;
     project.fails("deploy", &["shop_pages would write to /var/lib/wiki beside service shop_wiki"])?;
     project.write("compose.yaml", &compose("", "").replace("name: shop", "name: other"))?;
-    project.succeeds("deploy --diff", &["node h1 has files in /var/lib/wiki", "other_wiki"])?;
+    project.succeeds("deploy --diff", &["files in /var/lib/wiki, only h1", "other_wiki"])?;
     project.write("compose.yaml", &compose("constraints: [node.hostname==h2]", "volumes: anywhere"))?;
+    project.succeeds("service stop shop_wiki", &[])?;
+    project.fails("deploy", &["shop_wiki would start empty on node h2"])?;
     project.succeeds("deploy --yes", &[])?;
     let way_back = "volume use shop_data h1";
     project.succeeds("stack rollback shop", &[way_back, "node h1 also has files in /var/lib/wiki"])?;
@@ -169,6 +171,8 @@ pub(super) fn failed_move_of_a_shared_directory(lab: &Lab) -> Result<()> {
         Ok(())
     };
     expect_node("h1")?;
+    project.write("compose.yaml", &format!("{web}  worker{}", worker.replace("node.hostname==h2", "")))?;
+    project.succeeds("deploy --diff", &["shop_worker shares a directory with shop_web"])?;
     // A move that has succeeded stays, also if the rollback brings back the earlier names.
     project.write("compose.yaml", &compose("h2", "sleep 1000").replace("web", "site").replace("worker", "jobs"))?;
     project.succeeds("deploy --prune", &[])?;

@@ -288,8 +288,14 @@ fn missing_disk(lab: &Lab) -> Result<()> {
     run(&project, "part.1", "test ! -e /data/rows && echo 2 >/data/rows")?;
     project.succeeds("service stop shop_part", &[])?;
     shell(node, "mkdir /var/lib/mnt/last && mv /var/lib/mnt/moved/rows /var/lib/mnt/last")?;
+    let forgotten = "  jobs: {image: busybox, volumes: ['/var/lib/mnt/moved:/data']}\n";
+    project.write("compose.yaml", &(compose.replace("mnt/part", "mnt/last") + forgotten))?;
+    project.fails("deploy", &["shop_jobs still mounts /var/lib/mnt/moved"])?;
     project.write("compose.yaml", &compose.replace("mnt/part", "mnt/last"))?;
     project.succeeds("deploy", &["follows its data"])?;
+    shell(node, "mv /var/lib/mnt/last /var/lib/mnt/final")?;
+    project.succeeds("service update --mount-add type=bind,src=/var/lib/mnt/final,dst=/data shop_part", &[])?;
+    project.fails("service rollback shop_part", &["could not start again", "/var/lib/mnt/last"])?;
     expect(&project, "part.1", "cat /data/rows", "2")
 }
 

@@ -221,6 +221,7 @@ impl PathPlan {
         // No question, because the client does not know where a removed stack has run, and the managers do.
         let uneven = moved_directories::find_directory_of_some_nodes(client, stack, deployed, flags.prune).await?;
         print_warnings(uneven.as_slice());
+        print_warnings(moved_directories::find_partner_left_behind(client, stack, deployed).await?.as_slice());
         if flags.yes {
             return Ok(());
         }

@@ -8,6 +8,7 @@ use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
 use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, are_nested, names_a_node};
 use skep_rollout::specs::data_protection::{has_volumes_anywhere, host_path_of};
+use skep_rollout::specs::overlap::share_written_directory;
 use std::collections::BTreeSet;
 
 /// Describes a service that a new constraint would take from a server's directory with data to an empty one.
@@ -27,19 +28,23 @@ pub(super) async fn find_move_to_empty_directory(
         }
         let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
         let used = fetch_used_nodes(client, old).await?;
-        let is_named = |node: &&Node| node.id == named || node.description.hostname.eq_ignore_ascii_case(named);
-        let from = nodes.iter().find(|node| used.contains(&node.id) && !is_named(node));
-        let Some((from, to)) = from.zip(nodes.iter().find(is_named)) else { continue };
+        let is_named = |node: &&Node| has_name(node, named);
+        let Some(to) = nodes.iter().find(is_named) else { continue };
+        // The node of a stopped service is not known here, so any with files counts.
+        let earlier = nodes.iter().filter(|node| (used.is_empty() || used.contains(&node.id)) && !is_named(node));
         for directory in directories {
-            // The earlier node may be down, and that is when people move a service.
-            if measure_directory(client, &to.id, directory).await? == Some(0)
-                && measure_directory(client, &from.id, directory).await? != Some(0)
-            {
-                return Ok(Some(format!(
-                    "Service {} would start empty on node {}, while its data stays in {directory} of node {}. To go \
-                     on with that data, stop the service and copy the directory first.",
-                    service.name, to.description.hostname, from.description.hostname
-                )));
+            if measure_directory(client, &to.id, directory).await? != Some(0) {
+                continue;
+            }
+            for from in earlier.clone() {
+                // The earlier node may be down, and that is when people move a service.
+                if measure_directory(client, &from.id, directory).await?.map_or(!used.is_empty(), |bytes| bytes > 0) {
+                    return Ok(Some(format!(
+                        "Service {} would start empty on node {}, while its data stays in {directory} of node {}. To \
+                         go on with that data, stop the service and copy the directory first.",
+                        service.name, to.description.hostname, from.description.hostname
+                    )));
+                }
             }
         }
     }
@@ -59,7 +64,9 @@ pub(super) async fn find_directory_of_some_nodes(
     for service in stack.services.iter().filter(|service| goes_to_any_node(&service.spec)) {
         let mut directories = written_directories(&service.spec);
         directories.retain(|directory| !followed.iter().any(|other| are_nested(other, directory)));
-        if directories.is_empty() {
+        // A service keeps its node when its directories change.
+        let has_node = deployed.get(&service.name).is_some_and(|old| !written_directories(&old.spec).is_empty());
+        if directories.is_empty() || has_node {
             continue;
         }
         let mut nodes: Vec<Node> = client.get_decoded("/nodes").await?;
@@ -83,20 +90,50 @@ pub(super) async fn find_directory_of_some_nodes(
                     None => {}
                 }
             }
-            if let Some(holder) = holders.first().filter(|_| is_empty_somewhere)
-                && holders.iter().all(|node| !earlier.contains(&node.id))
-            {
-                let node = &holder.description.hostname;
+            if is_empty_somewhere && !holders.is_empty() && holders.iter().all(|node| !earlier.contains(&node.id)) {
+                let names = Vec::from_iter(holders.iter().map(|node| node.description.hostname.as_str())).join(", ");
                 return Ok(Some(format!(
-                    "WARNING: node {node} has files in {directory}, and another node has none. Unless service {} has \
-                     run with them before, it may start empty there: to prevent that, give it the constraint \
-                     node.hostname=={node}",
+                    "WARNING: not all nodes have files in {directory}, only {names}. If service {} has run before, it \
+                     returns to its last node. Otherwise it may start empty: give it a constraint node.hostname==NODE",
                     service.name
                 )));
             }
         }
     }
     Ok(None)
+}
+
+/// Describes a service that a new constraint takes to a node without another one that uses the same directory.
+pub(super) async fn find_partner_left_behind(
+    client: &Client,
+    stack: &Stack,
+    deployed: &Deployed,
+) -> CommandResult<Option<String>> {
+    for service in &stack.services {
+        let old = deployed.get(&service.name);
+        let Some(named) = old.and_then(|old| newly_named_node(&old.spec, &service.spec)) else { continue };
+        for partner in stack.services.iter().filter(|other| share_written_directory(&other.spec, &service.spec)) {
+            let Some(present) = deployed.get(&partner.name).filter(|_| goes_to_any_node(&partner.spec)) else {
+                continue;
+            };
+            let used = fetch_used_nodes(client, present).await?;
+            let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
+            let mut others = nodes.iter().filter(|node| !has_name(node, named));
+            // The node of a stopped service is not known here.
+            if others.any(|node| used.is_empty() || used.contains(&node.id)) {
+                return Ok(Some(format!(
+                    "WARNING: service {} shares a directory with {}, but does not follow it to another node, and would \
+                     keep its own copy. Give it the constraint for node {named} too",
+                    partner.name, service.name
+                )));
+            }
+        }
+    }
+    Ok(None)
+}
+
+fn has_name(node: &Node, name_or_id: &str) -> bool {
+    node.id == name_or_id || node.description.hostname.eq_ignore_ascii_case(name_or_id)
 }
 
 /// Whether the managers choose the service's node, although it matters which one they take.

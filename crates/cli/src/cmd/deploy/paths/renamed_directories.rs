@@ -8,8 +8,9 @@ use crate::cmd::stack::list_objects::fetch_services_by_name;
 use crate::cmd::stack::server_directories::has_data_moved;
 use crate::flags::stack::ProjectDeployFlags;
 use crate::{Client, CommandResult};
+use anyhow::anyhow;
 use skep_api_types::mount::Mount;
-use skep_compose::Stack;
+use skep_compose::{Reading, Stack};
 use skep_rollout::specs::data_protection::{has_same_data, host_path_of, put_mount};
 use skep_rollout::wait::convergence::wait_for_services;
 use std::collections::BTreeMap;
@@ -39,6 +40,7 @@ pub(in crate::cmd::deploy) async fn follow_renamed_directories(
                     && !has_same_data(old, new)
                     && has_data_moved(client, before, old, new).await?
                 {
+                    require_no_other_user(stack, old, new, flags)?;
                     let mount = Mount { target: old.target.clone(), read_only: old.read_only, ..new.clone() };
                     moved.entry(&before.spec.name).or_default().push(mount);
                 }
@@ -63,6 +65,23 @@ pub(in crate::cmd::deploy) async fn follow_renamed_directories(
     if let Err(error) = wait_for_services(client, Some(name), &names, &[], flags.rollout.timeout.progress_timeout).await
     {
         eprintln!("WARNING: {error}");
+    }
+    Ok(())
+}
+
+/// Fails if the files still give a service the directory of `old`, whose data is in that of `new`.
+fn require_no_other_user(stack: &Stack, old: &Mount, new: &Mount, flags: &ProjectDeployFlags) -> CommandResult {
+    let Some((from, to)) = host_path_of(old).zip(host_path_of(new)) else { return Ok(()) };
+    let is_emptied = |path: &str| Path::new(path).starts_with(from) && !Path::new(path).starts_with(to);
+    for service in &stack.services {
+        if service.spec.task_template.mounts().iter().filter_map(host_path_of).any(is_emptied) {
+            let problem = format!("service {} still mounts {from}, whose data has been moved to {to}", service.name);
+            // Scripts that were written for 0.4 deploy with the older reading, and give no --yes.
+            if !flags.yes && Reading::of(&service.spec) == Reading::Compose {
+                return Err(anyhow!("{problem}. Change its path too, or add --yes to let it start empty").into());
+            }
+            eprintln!("WARNING: {problem}");
+        }
     }
     Ok(())
 }

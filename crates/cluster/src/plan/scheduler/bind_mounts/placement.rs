@@ -174,7 +174,7 @@ fn follow_starting_task(
 fn stay_with_earlier_directories(store: &Store, service: &Service, task: &Task) -> Option<BindMountPlacement> {
     // Otherwise the home may be that of a removed service with this name.
     data_directories(&service.previous_spec.as_ref()?.task).all().next()?;
-    let home = homes_of_service(store, &service.spec.name)?.replicas.get(&replica_key(service, task))?;
+    let home = find_last_home(store, service, task)?;
     let may_create = labelled_paths(&task.spec.container.labels).any(|(_, kind)| kind == PathKind::Host);
     // A task that had got as far as mounting them would have made them its home.
     let is_rejected = task.earlier_failures.iter().any(|failure| failure.node == home.node);
@@ -183,9 +183,14 @@ fn stay_with_earlier_directories(store: &Store, service: &Service, task: &Task) 
     (is_possible && (may_create || !is_rejected)).then(|| place_at_home(store, task, home, directory))
 }
 
+/// Finds the replica's home, whichever directories it has used there.
+fn find_last_home<'a>(store: &'a Store, service: &Service, task: &Task) -> Option<&'a BindMountHome> {
+    homes_of_service(store, &service.spec.name)?.replicas.get(&replica_key(service, task))
+}
+
 /// Prefers the nodes that suit all services that share a directory with the task. Among those, a first attempt prefers
-/// the nodes of the stack's removed services, one of which may have been renamed together with its directory. Next come
-/// the nodes of the stack's other directories, because a later service may mount several of them.
+/// the replica's last node, and then those of the stack's removed services, because a directory may have been renamed
+/// there. Next come the nodes of the stack's other directories, because a later service may mount several of them.
 fn preferred_nodes(
     store: &Store,
     service: &Service,
@@ -199,14 +204,16 @@ fn preferred_nodes(
         }
     }
     let suitable: BTreeSet<NodeId> = suitable.into_iter().map(|node| node.id.clone()).collect();
+    let mut last = BTreeSet::new();
     let mut vacated = BTreeSet::new();
     let mut used = BTreeSet::new();
     if task.replaces.is_none() && task.earlier_failures.is_empty() {
+        last.extend(find_last_home(store, service, task).map(|home| home.node.clone()));
         for (home, exists) in related_homes(store, service, task) {
             vacated.extend((!exists).then(|| home.node.clone()));
             used.insert(home.node.clone());
         }
         used.extend(starting_tasks(store, service, task).map(|other| other.node_id.clone()));
     }
-    vec![&vacated & &suitable, &used & &suitable, suitable]
+    vec![&last & &suitable, &vacated & &suitable, &used & &suitable, suitable]
 }

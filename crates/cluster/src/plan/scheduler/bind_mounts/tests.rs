@@ -75,12 +75,14 @@ fn a_removed_or_renamed_service_finds_its_directory_again() {
 
 #[test]
 fn a_service_that_is_renamed_with_its_directory_stays_on_its_node() {
-    let (mut world, id) = cluster_with(app("db", &["/srv/db"]));
-    world.create_service(constrained_to_node(app("wiki", &["/srv/wiki"]), "n1"));
-    world.remove_service(&id);
-    world.run_with_volumes_until_idle();
-    let id = world.create_service(app("postgres", &["/srv/postgres"]));
-    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+    for name in ["db", "postgres"] {
+        let (mut world, id) = cluster_with(app("db", &["/srv/db"]));
+        world.create_service(constrained_to_node(app("wiki", &["/srv/wiki"]), "n1"));
+        world.remove_service(&id);
+        world.run_with_volumes_until_idle();
+        let id = world.create_service(app(name, &["/srv/postgres"]));
+        assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"], "{name}");
+    }
 }
 
 #[test]
