@@ -17,8 +17,11 @@ use skep_model::task_bind_mounts::constraints_that_name_a_node;
 
 /// Whether a task must stay on its node because of its bind mounts.
 pub(crate) fn is_task_pinned(store: &Store, task: &Task) -> bool {
-    store.service(task.service_id.as_str()).is_some_and(|service| stays_with_bind_mounts(&service.spec))
-        && find_home(store, task).is_some_and(|home| home.node == task.node_id)
+    let Some(service) = store.service(task.service_id.as_str()) else { return false };
+    // A task with a new path is on its replica's node before the home has that path.
+    stays_with_bind_mounts(&service.spec)
+        && find_last_home(store, service, task).is_some_and(|home| home.node == task.node_id)
+        && data_directories(&task.spec).all().next().is_some()
 }
 
 /// Whether the tasks of a service stay on the node of their bind mounts. Those of a service with a standby must be free
@@ -68,10 +71,15 @@ pub(crate) fn homes_of_service<'a>(store: &'a Store, name: &str) -> Option<&'a B
     store.cluster()?.bind_mount_homes.get(name)
 }
 
+/// Finds the replica's home, whichever directories it has used there.
+pub(crate) fn find_last_home<'a>(store: &'a Store, service: &Service, task: &Task) -> Option<&'a BindMountHome> {
+    homes_of_service(store, &service.spec.name)?.replicas.get(&replica_key(service, task))
+}
+
 /// Finds the node on which the task's replica has used one of the task's directories.
 pub(crate) fn find_home<'a>(store: &'a Store, task: &Task) -> Option<&'a BindMountHome> {
     let service = store.service(task.service_id.as_str())?;
-    let home = homes_of_service(store, &service.spec.name)?.replicas.get(&replica_key(service, task))?;
+    let home = find_last_home(store, service, task)?;
     data_directories(&task.spec).all().any(|directory| home.directories.overlaps(directory)).then_some(home)
 }
 

@@ -177,5 +177,10 @@ pub(super) fn failed_move_of_a_shared_directory(lab: &Lab) -> Result<()> {
     project.write("compose.yaml", &compose("h2", "sleep 1000").replace("web", "site").replace("worker", "jobs"))?;
     project.succeeds("deploy --prune", &[])?;
     project.succeeds("stack rollback shop", &["shop_web keeps its present settings for constraints"])?;
-    wait::until("the removal of the later names", || expect_node("h2"))
+    wait::until("the removal of the later names", || expect_node("h2"))?;
+    shell(lab.node(2), "echo 1 >/var/lib/uploads/rows && mv /var/lib/uploads /var/lib/files")?;
+    let renamed = compose("h2", "sleep 1000").replace("web", "site").replace("worker", "jobs");
+    project.write("compose.yaml", &renamed.replace("/var/lib/uploads", "/var/lib/files"))?;
+    project.succeeds("deploy --prune", &["shop_web follows its data"])?;
+    project.fails("stack rollback shop", &["would start empty in /var/lib/uploads"]).map(drop)
 }

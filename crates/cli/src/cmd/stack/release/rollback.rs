@@ -77,7 +77,7 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
     }
     require_volumes_exist(client, &stack, target, &deployed).await?;
     if !flags.yes {
-        require_directories_in_place(client, &stack, target, &deployed).await?;
+        require_directories_in_place(client, &stack, target, &deployed, &to_remove).await?;
     }
     print_warnings(&hidden_data_warnings(&stack, &deployed));
     let one_shot = names_of_one_shot_services(&stack.services);
@@ -235,9 +235,15 @@ async fn require_directories_in_place(
     stack: &Stack,
     release: &Release,
     deployed: &BTreeMap<String, DeployedService>,
+    to_remove: &BTreeSet<String>,
 ) -> CommandResult {
-    for service in &stack.services {
-        let Some(present) = deployed.get(&service.name) else { continue };
+    // A service that comes back may have been renamed to one that goes.
+    let pairs = stack.services.iter().flat_map(|service| {
+        let own = deployed.get(&service.name);
+        let renamed = to_remove.iter().filter(move |_| own.is_none()).map(|name| &deployed[name]);
+        own.into_iter().chain(renamed).map(move |present| (service, present))
+    });
+    for (service, present) in pairs {
         for earlier in service.spec.task_template.mounts().iter().filter(|mount| !mount.read_only) {
             let mut mounts = present.spec.task_template.mounts().iter();
             if let Some(now) = mounts.find(|now| now.target == earlier.target && now.source != earlier.source)

@@ -2,8 +2,7 @@
 
 use super::after_restore::{explain_doubt, explain_wait_for_workers};
 use crate::bind_mounts::{
-    belongs_with, data_directories, find_home, homes_of_service, names_one_node, replica_key, stack_of,
-    stays_with_bind_mounts,
+    belongs_with, data_directories, find_home, find_last_home, names_one_node, stack_of, stays_with_bind_mounts,
 };
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::node_suitability::find_replacement;
@@ -181,11 +180,6 @@ fn stay_with_earlier_directories(store: &Store, service: &Service, task: &Task) 
     let is_possible = store.node(home.node.as_str()).is_some() && is_allowed(store, task, &home.node);
     let directory = home.directories.all().next()?;
     (is_possible && (may_create || !is_rejected)).then(|| place_at_home(store, task, home, directory))
-}
-
-/// Finds the replica's home, whichever directories it has used there.
-fn find_last_home<'a>(store: &'a Store, service: &Service, task: &Task) -> Option<&'a BindMountHome> {
-    homes_of_service(store, &service.spec.name)?.replicas.get(&replica_key(service, task))
 }
 
 /// Prefers the nodes that suit all services that share a directory with the task. Among those, a first attempt prefers

@@ -102,6 +102,15 @@ fn a_task_stays_on_its_node_with_another_directory_unless_it_is_rejected_there()
 }
 
 #[test]
+fn a_task_gets_another_directory_also_on_a_drained_node() {
+    let (mut world, id) = cluster_with(app("db", &["/srv/db"]));
+    world.set_availability("n2", Availability::Drain);
+    world.update_service(&id, |spec| spec.task.container.mounts[0].source = "/srv/moved".into());
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+    assert_eq!(world.running_tasks(&id)[0].spec.container.mounts[0].source, "/srv/moved");
+}
+
+#[test]
 fn a_task_waits_for_its_lost_node_until_the_user_releases_it() {
     let name_a_node = |spec: &mut ServiceSpec| spec.task.placement.constraints.push("node.hostname==n3".into());
     let allow_all = |spec: &mut ServiceSpec| drop(spec.labels.insert("skep.volumes".into(), "anywhere".into()));
