@@ -18,10 +18,18 @@ use skep_model::task_bind_mounts::constraints_that_name_a_node;
 /// Whether a task must stay on its node because of its bind mounts.
 pub(crate) fn is_task_pinned(store: &Store, task: &Task) -> bool {
     let Some(service) = store.service(task.service_id.as_str()) else { return false };
-    // A task with a new path is on its replica's node before the home has that path.
-    stays_with_bind_mounts(&service.spec)
-        && find_last_home(store, service, task).is_some_and(|home| home.node == task.node_id)
-        && data_directories(&task.spec).all().next().is_some()
+    if !stays_with_bind_mounts(&service.spec) || data_directories(&task.spec).all().next().is_none() {
+        return false;
+    }
+    let is_here = |home: &BindMountHome| home.node == task.node_id;
+    if let Some(home) = find_home(store, task) {
+        return is_here(home);
+    }
+    // Until a task has a home, the scheduler sends it to its replica's last one or to one of its stack, also on a drained
+    // node. Evicting it would only bring another task there, without end.
+    let mut homes = store.cluster().into_iter().flat_map(|cluster| &cluster.bind_mount_homes);
+    find_last_home(store, service, task).is_some_and(is_here)
+        || homes.any(|(name, homes)| belongs_with(service, name, &homes.stack) && homes.replicas.values().any(is_here))
 }
 
 /// Whether the tasks of a service stay on the node of their bind mounts. Those of a service with a standby must be free

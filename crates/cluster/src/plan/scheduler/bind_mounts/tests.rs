@@ -111,6 +111,21 @@ fn a_task_gets_another_directory_also_on_a_drained_node() {
 }
 
 #[test]
+fn a_new_or_renamed_service_joins_its_directory_on_a_drained_node() {
+    for is_renamed in [false, true] {
+        let (mut world, id) = cluster_with(app("web", &["/srv/uploads"]));
+        world.set_availability("n2", Availability::Drain);
+        if is_renamed {
+            world.remove_service(&id);
+        }
+        world.run_with_volumes_until_idle();
+        let other = world.create_service(app("worker", &["/srv/uploads"]));
+        assert_eq!(world.run_and_get_slot_nodes(&other), ["n2"]);
+        assert_eq!(world.running_tasks(&other).len(), 1);
+    }
+}
+
+#[test]
 fn a_task_waits_for_its_lost_node_until_the_user_releases_it() {
     let name_a_node = |spec: &mut ServiceSpec| spec.task.placement.constraints.push("node.hostname==n3".into());
     let allow_all = |spec: &mut ServiceSpec| drop(spec.labels.insert("skep.volumes".into(), "anywhere".into()));
