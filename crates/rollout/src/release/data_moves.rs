@@ -29,8 +29,8 @@ pub(super) async fn has_left_a_partner(session: &dyn Session, plan: &Plan, old: 
     Ok(false)
 }
 
-/// Says what the user would not expect of a stack that is back at its previous release. `sent` has the services that
-/// the release has created or updated, and `removed` those that it has removed.
+/// Says what the user would not expect of the rollback, in words that also hold if that has failed. `sent` has the
+/// services that the release has created or updated, and `removed` those that it has removed.
 pub(super) fn describe_aftermath(plan: &Plan, sent: &[String], removed: &[String]) -> Vec<String> {
     let mut lines = Vec::new();
     for change in sent.iter().filter_map(|name| plan.change(name)).filter(|change| !change.is_one_shot) {
@@ -42,8 +42,8 @@ pub(super) fn describe_aftermath(plan: &Plan, sent: &[String], removed: &[String
             keep_present_volumes(&mut restored, &change.spec);
             lines.extend(find_data_left_behind(&change.spec, &restored).map(|mount| {
                 format!(
-                    "WARNING: service {} is back on its earlier data. Anything written to {} during this release is \
-                     only in {}",
+                    "WARNING: the earlier version of service {} uses other data. Anything written to {} during this \
+                     release is only in {}",
                     restored.name, mount.target, mount.source
                 )
             }));
@@ -53,7 +53,7 @@ pub(super) fn describe_aftermath(plan: &Plan, sent: &[String], removed: &[String
                 && returns_to_earlier_node(earlier, &change.spec.labels, change.spec.task_template.constraints())
             {
                 lines.push(format!(
-                    "WARNING: service {} is back on its earlier node, without anything that {name} has written",
+                    "WARNING: service {} belongs on its earlier node, which lacks what {name} has written",
                     restored.name
                 ));
             }
@@ -66,7 +66,9 @@ pub(super) fn describe_aftermath(plan: &Plan, sent: &[String], removed: &[String
             ));
         }
         if own.is_some_and(|old| is_stopped(&old.spec)) && !is_stopped(&change.spec) {
-            lines.push(format!("Service {name} is stopped again. To start it: skep service start {name}"));
+            lines.push(format!(
+                "Service {name} was stopped before, so a rollback stops it. To start it: skep service start {name}"
+            ));
         }
     }
     lines
