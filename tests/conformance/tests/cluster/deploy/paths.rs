@@ -259,6 +259,9 @@ fn missing_disk(lab: &Lab) -> Result<()> {
     }
     shell(node, &format!("test -z \"$(ls /var/lib/mnt)\" && {mount}"))?;
     for (name, _) in services {
+        // The previous container may still be stopping, and has the rows too.
+        let states = format!("service ps --format {{{{.DesiredState}}}}/{{{{.CurrentState}}}} shop_{name}");
+        wait::until("the successor", || project.succeeds(&states, &["Running/Running"]))?;
         expect(&project, &format!("{name}.1"), "cat /data/rows", "1")?;
     }
     project.write("compose.yaml", &(compose.replace("/var/lib/db:", "rows:") + "volumes: {rows: {}}"))?;
