@@ -143,6 +143,7 @@ async fn build_and_deploy(
     };
     Box::pin(paths.carry_out(client, &mut stack, &images, flags)).await?;
     Box::pin(paths::follow_renamed_directories(client, &name, &stack, flags)).await?;
+    Box::pin(paths::keep_way_back(client, &name, &stack, flags)).await?;
     // The volumes of the images have only now got their names.
     sealing::seal_mounts(seal.as_ref(), &mut stack)?;
     let inactive = project.services_disabled_by_profile().filter(|_| project.reading() == Reading::Compose);

@@ -184,3 +184,32 @@ pub(super) fn failed_move_of_a_shared_directory(lab: &Lab) -> Result<()> {
     project.succeeds("deploy --prune", &["shop_web follows its data"])?;
     project.fails("stack rollback shop", &["would start empty in /var/lib/uploads"]).map(drop)
 }
+
+/// No earlier constraint names the node that has the data.
+pub(super) fn failed_first_move(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = |constraints: &str, command: &str| {
+        format!(
+            "name: shop\nservices:\n  db: {{image: busybox, command: {command}, restart: always, \
+             stop_grace_period: 100ms, volumes: [/var/lib/db:/data], \
+             deploy: {{update_config: {{monitor: 1s}}, placement: {{constraints: [{constraints}]}}}}}}\n"
+        )
+    };
+    let first = compose("", "sleep 1000");
+    let project = Project::new(lab.node(1), &[("compose.yaml", &first)])?;
+    project.succeeds("node update --availability pause h2", &[])?;
+    project.succeeds("deploy", &[])?;
+    project.succeeds("exec shop_db.1 cp /etc/hosts /data/rows", &[])?;
+    project.succeeds("node update --availability active h2", &[])?;
+    project.write("compose.yaml", &compose("node.hostname==h2", "'false'"))?;
+    project.fails("deploy --yes", &["to return to its data", "The stack runs release 1"])?;
+    project.succeeds("exec shop_db.1 ls /data", &["rows"])?;
+    let running = || project.succeeds("service ps -q --filter desired-state=running shop_db", &[]);
+    let returned = running()?;
+    project.write("compose.yaml", &first)?;
+    project.succeeds("deploy", &["node.hostname==h1"])?;
+    ensure!(running()? == returned, "the task was replaced to remove the constraint");
+    project.write("compose.yaml", &compose("node.hostname==h2", "sleep 1000"))?;
+    project.succeeds("deploy --yes", &[])?;
+    project.succeeds("service ps --filter desired-state=running --format {{.Node}} shop_db", &["h2"]).map(drop)
+}

@@ -113,6 +113,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_returns_a_service_to_its_directory_when_its_first_move_fails",
+        options: || Options::for_test(2),
+        run: |lab| data_protection::failed_first_move(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_through_another_manager_keeps_a_local_image",
         options: || Options::for_test(2),
         run: |lab| data_protection::local_image_through_another_manager(lab),

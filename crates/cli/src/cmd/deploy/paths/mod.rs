@@ -26,6 +26,7 @@ mod survey;
 mod tests;
 mod transfers;
 mod untracked;
+mod way_back;
 
 use crate::cmd::stack::list_objects::{DeployedService, fetch_services_by_name};
 use crate::cmd::stack::release::{ServiceImage, hidden_data_warnings, refuse_mistakes};
@@ -43,6 +44,7 @@ use skep_rollout::specs::data_protection::{keep_present_volumes, path_of_volume}
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use transfers::Transfer;
+pub(super) use way_back::keep_way_back;
 
 type Deployed = BTreeMap<String, DeployedService>;
 

@@ -132,7 +132,7 @@ pub(super) async fn find_partner_left_behind(
     Ok(None)
 }
 
-fn has_name(node: &Node, name_or_id: &str) -> bool {
+pub(super) fn has_name(node: &Node, name_or_id: &str) -> bool {
     node.id == name_or_id || node.description.hostname.eq_ignore_ascii_case(name_or_id)
 }
 
@@ -146,7 +146,7 @@ fn goes_to_any_node(spec: &ServiceSpec) -> bool {
 }
 
 /// Returns the name or id in a constraint that only `new` has.
-fn newly_named_node<'a>(old: &ServiceSpec, new: &'a ServiceSpec) -> Option<&'a str> {
+pub(super) fn newly_named_node<'a>(old: &ServiceSpec, new: &'a ServiceSpec) -> Option<&'a str> {
     let mut added = new.task_template.constraints().iter().filter(|it| !old.task_template.constraints().contains(it));
     Some(added.find(|constraint| names_a_node(constraint))?.split_once("==")?.1.trim())
 }

@@ -1,0 +1,76 @@
+//! Names the present node of a service before a release first moves it away from a server's directory. A rollback only
+//! restores the earlier constraints, so without one it would start the earlier version on the new node, without its data.
+
+use super::carry_over::{edit_service, require_no_release_in_progress};
+use super::moved_directories::{has_name, newly_named_node};
+use super::transfers::is_rerun_by_update;
+use crate::cmd::stack::list_objects::{DeployedService, fetch_services_by_name};
+use crate::cmd::stack::server_directories::{fetch_used_nodes, measure_directory, written_directories};
+use crate::flags::stack::ProjectDeployFlags;
+use crate::{Client, CommandResult};
+use skep_api_types::node::Node;
+use skep_api_types::service::ServiceSpec;
+use skep_compose::Stack;
+use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, STAY, names_a_node};
+
+pub(in crate::cmd::deploy) async fn keep_way_back(
+    client: &Client,
+    name: &str,
+    stack: &Stack,
+    flags: &ProjectDeployFlags,
+) -> CommandResult {
+    let is_placed =
+        |spec: &ServiceSpec| spec.task_template.constraints().iter().any(|constraint| names_a_node(constraint));
+    let mut services = Vec::from_iter(stack.services.iter().map(|service| &*service.spec));
+    services.retain(|spec| is_placed(spec) && !written_directories(spec).is_empty());
+    if flags.rollout.diff || services.is_empty() {
+        return Ok(());
+    }
+    let deployed = fetch_services_by_name(client, name).await?;
+    for new in services {
+        let Some(old) = deployed.get(&new.name).filter(|old| !is_placed(&old.spec)) else { continue };
+        let Some(hostname) = find_node_to_return_to(client, old, new).await? else { continue };
+        require_no_release_in_progress(client, name).await?;
+        let constraint = format!("node.hostname=={hostname}");
+        println!("Service {} gets the constraint {constraint}, to return to its data if the move fails", new.name);
+        // Its tasks meet the constraint, and so are not replaced.
+        edit_service(client, old, |spec| {
+            spec.placement_mut().constraints.push(constraint.clone());
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// Returns the name of the node that `new` takes the service from, if that has its data and could run it again.
+async fn find_node_to_return_to(
+    client: &Client,
+    old: &DeployedService,
+    new: &ServiceSpec,
+) -> CommandResult<Option<String>> {
+    let Some(named) = newly_named_node(&old.spec, new).filter(|_| can_take_constraint(old)) else { return Ok(None) };
+    let used = fetch_used_nodes(client, old).await?;
+    let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
+    let Some(node) = nodes.iter().find(|node| used.len() == 1 && used.contains(&node.id)) else { return Ok(None) };
+    if has_name(node, named) || node.status.state != "ready" || node.spec.availability != "active" {
+        return Ok(None);
+    }
+    for directory in &written_directories(&old.spec) & &written_directories(new) {
+        if measure_directory(client, &node.id, directory).await?.is_some_and(|bytes| bytes > 0) {
+            return Ok(Some(node.description.hostname.clone()));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether naming its node changes nothing for a service. A standby needs another node, and an unfinished update needs
+/// its previous spec.
+fn can_take_constraint(service: &DeployedService) -> bool {
+    let labels = &service.spec.labels;
+    service.spec.mode.replicated.is_some()
+        && labels.get(BIND_MOUNTS_LABEL).is_some_and(|value| value == STAY)
+        && !labels.contains_key(skep_settings::STANDBY)
+        && !is_rerun_by_update(service)
+        && matches!(service.update_state(), "" | "completed" | "rollback_completed")
+}
