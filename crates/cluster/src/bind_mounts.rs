@@ -91,6 +91,17 @@ pub(crate) fn find_home<'a>(store: &'a Store, task: &Task) -> Option<&'a BindMou
     data_directories(&task.spec).all().any(|directory| home.directories.overlaps(directory)).then_some(home)
 }
 
+/// Finds the home of a task's replica if the service's constraints exclude that node, and name no other to move it to.
+/// No new task of the replica can then start anywhere.
+pub(crate) fn find_excluded_home<'a>(store: &'a Store, service: &Service, task: &Task) -> Option<&'a BindMountHome> {
+    let placement = &service.spec.task.placement;
+    if !stays_with_bind_mounts(&service.spec) || names_one_node(placement) {
+        return None;
+    }
+    let home = find_home(store, task)?;
+    (!node_satisfies_placement(placement, store.node(home.node.as_str())?)).then_some(home)
+}
+
 /// Whether the constraints name one node. That is how a user moves a replica. Any other constraint may exclude a node
 /// because its labels or role have changed, which moves no data.
 pub(crate) fn names_one_node(placement: &Placement) -> bool {
@@ -115,7 +126,8 @@ pub(crate) fn reason_against_volume_move(store: &Store, task: &Task, to: &Node) 
 }
 
 pub(crate) fn how_to_move(service: &ServiceSpec) -> String {
-    format!("copy the directory to another node, and run {}", command_to_name_node(service, "node.hostname==NODE"))
+    let command = command_to_name_node(service, "node.hostname==NODE");
+    format!("stop the service and copy the directory to another node. Before you start it again, run {command}")
 }
 
 /// Returns the command that puts `constraint` in the place of those that name a node.

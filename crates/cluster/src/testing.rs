@@ -105,8 +105,13 @@ impl TestCluster {
     }
 
     pub(crate) fn set_availability(&mut self, node: &str, availability: Availability) {
+        self.edit_node_spec(node, |spec| spec.availability = availability);
+    }
+
+    pub(crate) fn edit_node_spec(&mut self, node: &str, change: impl FnOnce(&mut skep_model::node::NodeSpec)) {
         let present = self.store.node(node).unwrap().clone();
-        let spec = skep_model::node::NodeSpec { availability, ..present.spec.clone() };
+        let mut spec = present.spec.clone();
+        change(&mut spec);
         let writes = edit::update_node(&self.store, &present.id, present.meta.version, spec).unwrap();
         self.apply_writes(writes).unwrap();
     }

@@ -68,7 +68,7 @@ pub(crate) fn evict_tasks_from_nodes(draft: &mut DraftPlan<'_>, nodes: &BTreeSet
     }
 }
 
-/// Whether a task that must leave its node should keep running there for now, because its volumes must move first or
+/// Whether a task that must leave its node should keep running there for now, because its data must move first or
 /// its replacement is not running yet.
 fn should_defer_eviction(draft: &mut DraftPlan<'_>, task: &Task, reason: EvictionReason) -> bool {
     match reason {
@@ -90,7 +90,10 @@ fn should_defer_eviction(draft: &mut DraftPlan<'_>, task: &Task, reason: Evictio
                     });
                     true
                 }
-                None => false,
+                None => {
+                    let home = crate::bind_mounts::find_excluded_home(&draft.store, &service, task);
+                    task.status.state == TaskState::Running && home.is_some_and(|home| home.node == task.node_id)
+                }
             }
         }
         _ => false,

@@ -2,7 +2,7 @@
 //! and for the way back.
 
 use super::bind_mounts::{BindMountPlacement, decide_bind_mount_placement};
-use crate::bind_mounts::stack_of;
+use crate::bind_mounts::{find_excluded_home, stack_of};
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{
@@ -196,6 +196,10 @@ pub(super) fn reserve_on_suitable_node(
     task: &Task,
     is_preferred: &dyn Fn(&NodeId) -> bool,
 ) -> Result<usize, String> {
+    if let Some(home) = find_excluded_home(store, service, task) {
+        let host = &home.hostname;
+        return Err(format!("no suitable node (its bind mounts are on node {host}, which the constraints exclude)"));
+    }
     let filters = SchedulerFilters::for_task(store, task);
     let node_of_data = find_node_of_data(store, service, task);
     // Data leaves a drained node if it can, and otherwise keeps its task there.

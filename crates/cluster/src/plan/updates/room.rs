@@ -1,5 +1,6 @@
 //! Keeps an update from stopping a running task whose successor would then wait for a node.
 
+use crate::bind_mounts::is_task_pinned;
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::node_suitability::{SchedulerFilters, TaskReservation};
 use crate::plan::scheduler::held_room::{ExpectedLoads, successor_of};
@@ -29,7 +30,8 @@ impl RoomCheck {
             && store.node(old.node_id.as_str()).is_some_and(|node| filters.is_node_eligible(node));
         // As in Docker Swarm, a constraint that no node meets stops a service, unless that would leave its data unused.
         let is_meant_to_stop = !store.nodes().any(|node| node_satisfies_placement(&service.spec.task.placement, node))
-            && volumes_pinning_task_to_node(store, old).is_empty();
+            && volumes_pinning_task_to_node(store, old).is_empty()
+            && !is_task_pinned(store, old);
         if can_stay || is_meant_to_stop {
             return None;
         }

@@ -3,8 +3,8 @@
 use super::after_restore::{describe_choices, explain_doubt, find_stale_directory};
 use super::placement::find_namesake;
 use crate::bind_mounts::{
-    data_directories, data_loss_warning, find_home, homes_of_service, how_to_move, replica_key, stack_of,
-    stays_with_bind_mounts,
+    data_directories, data_loss_warning, find_excluded_home, find_home, homes_of_service, how_to_move, replica_key,
+    stack_of, stays_with_bind_mounts,
 };
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::draft_plan::DraftPlan;
@@ -162,6 +162,11 @@ pub(in crate::plan) fn explain_bind_mounts(store: &Store, service: &Service) -> 
         }
         if store.node(home.node.as_str()).is_some_and(|node| node.spec.availability == Availability::Drain) {
             lines.push(format!("{} stays on drained node {} with its bind mounts", task.slot_name(), home.hostname));
+            is_held = true;
+        }
+        if find_excluded_home(store, service, task).is_some() {
+            let (slot, host) = (task.slot_name(), &home.hostname);
+            lines.push(format!("{slot} stays with its bind mounts on node {host}, which its constraints exclude"));
             is_held = true;
         }
         lines.extend(describe_split_directory(store, service, home));

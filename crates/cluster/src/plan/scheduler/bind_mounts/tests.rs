@@ -145,7 +145,33 @@ fn a_task_waits_for_its_lost_node_until_the_user_releases_it() {
 fn a_constraint_that_names_no_node_moves_nothing() {
     let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
     world.update_service(&id, |spec| spec.task.placement.constraints.push("node.hostname!=n2".into()));
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+    world.scale_service(&id, 0);
+    world.scale_service(&id, 1);
     assert!(world.waiting_reason(&id).contains("which the constraints exclude"));
+}
+
+#[test]
+fn a_task_keeps_running_when_its_node_loses_a_required_label() {
+    for (is_restarted, labelled) in [(false, &["n2"][..]), (true, &["n2"]), (false, &["n2", "n3"])] {
+        let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+        for node in labelled {
+            world.edit_node_spec(node, |spec| drop(spec.labels.insert("store".into(), "1".into())));
+        }
+        world.update_service(&id, |spec| {
+            spec.task.placement.constraints.push("node.labels.store==1".into());
+            spec.task.force_update += u64::from(is_restarted);
+        });
+        world.run_with_volumes_until_idle();
+        let before = world.running_tasks(&id);
+        world.edit_node_spec("n2", |spec| spec.labels.clear());
+        world.run_with_volumes_until_idle();
+        assert_eq!(world.running_tasks(&id), before);
+        let why = world.diagnose_service(&id);
+        assert!(why.contains("db.1 stays with its bind mounts on node n2"), "{why}");
+        world.update_service(&id, |spec| spec.task.placement.constraints = vec!["node.hostname==n3".into()]);
+        assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
+    }
 }
 
 #[test]
