@@ -2,7 +2,7 @@
 
 use super::Plan;
 use crate::requests::find_service;
-use crate::specs::data_protection::{find_data_left_behind, keep_present_node, keep_present_volumes};
+use crate::specs::data_protection::{data_directories, find_data_left_behind, keep_present_node, keep_present_volumes};
 use crate::specs::overlap::share_written_directory;
 use crate::{Result, Session};
 use skep_api_types::service::ServiceSpec;
@@ -65,6 +65,7 @@ pub(super) fn describe_aftermath(plan: &Plan, sent: &[String], removed: &[String
                  node.hostname==NODE {name}"
             ));
         }
+        lines.extend(own.and_then(|old| describe_writes_on_new_node(&old.spec, &change.spec)));
         if own.is_some_and(|old| is_stopped(&old.spec)) && !is_stopped(&change.spec) {
             lines.push(format!(
                 "Service {name} was stopped before, so a rollback stops it. To start it: skep service start {name}"
@@ -78,6 +79,19 @@ pub(super) fn describe_aftermath(plan: &Plan, sent: &[String], removed: &[String
 fn is_first_move(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let is_pinned = |spec: &ServiceSpec| spec.task_template.constraints().iter().any(|it| names_a_node(it));
     is_pinned(new) && !is_pinned(old) && share_written_directory(old, new)
+}
+
+fn describe_writes_on_new_node(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
+    let constraints = new.task_template.constraints();
+    let named = constraints.iter().find(|constraint| names_a_node(constraint))?;
+    let directory = data_directories(new).written.pop_first()?;
+    returns_to_earlier_node(old.task_template.constraints(), &new.labels, constraints).then(|| {
+        format!(
+            "WARNING: anything that service {} has written to {directory} during this release is only on its new node \
+             ({named})",
+            new.name
+        )
+    })
 }
 
 fn is_stopped(spec: &ServiceSpec) -> bool {

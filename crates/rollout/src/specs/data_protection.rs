@@ -35,7 +35,9 @@ pub fn keep_present_node(restored: &mut ServiceSpec, present: &Service) -> Optio
     }
     let earlier = std::mem::replace(&mut restored.placement_mut().constraints, own.to_vec()).join(", ");
     let kept = describe_kept_settings(&name, &["constraints"])?;
-    Some(format!("{kept}. To return to the data in its earlier node's bind mounts, deploy it with {earlier}"))
+    Some(format!(
+        "{kept}. To return to its earlier node's bind mounts, which lack its latest writes, deploy it with {earlier}"
+    ))
 }
 
 /// Keeps the `restored` spec of a rollback on the volumes that have replaced its bind mounts and anonymous volumes. The

@@ -69,7 +69,7 @@ pub(super) fn bind_mounts_through_a_restore(lab: &Lab) -> Result<()> {
     let project = Project::new(manager, &[("compose.yaml", &compose), ("key", "a long passphrase")])?;
     project.succeeds("deploy", &[])?;
     project.write("compose.yaml", &compose.replace("==h2", "==h3"))?;
-    project.fails("deploy", &["would start empty on node h3", "stays in /var/lib/db of node h2"])?;
+    project.fails("deploy", &["would start empty on node h3", "node h2 has data in /var/lib/db"])?;
     project.write("compose.yaml", &compose.replace("==h2", "==h3").replace("  db:", "  postgres:"))?;
     project.fails("deploy --prune", &["shop_postgres would start empty on node h3"])?;
     project.write("compose.yaml", &compose.replace("node.hostname==h2", "node.role==manager"))?;
@@ -185,31 +185,52 @@ pub(super) fn failed_move_of_a_shared_directory(lab: &Lab) -> Result<()> {
     project.fails("stack rollback shop", &["would start empty in /var/lib/uploads"]).map(drop)
 }
 
-/// No earlier constraint names the node that has the data.
+/// The first release has no constraint that names the node with the data.
 pub(super) fn failed_first_move(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
     let compose = |constraints: &str, command: &str| {
+        let common = format!(
+            "image: busybox, restart: always, stop_grace_period: 100ms, \
+             deploy: {{update_config: {{monitor: 1s}}, placement: {{constraints: [{constraints}]}}}}"
+        );
         format!(
-            "name: shop\nservices:\n  db: {{image: busybox, command: {command}, restart: always, \
-             stop_grace_period: 100ms, volumes: [/var/lib/db:/data], \
-             deploy: {{update_config: {{monitor: 1s}}, placement: {{constraints: [{constraints}]}}}}}}\n"
+            "name: shop\nservices:\n  db: {{{common}, command: {command}, volumes: [/var/lib/db:/data]}}\n  \
+             reader: {{{common}, command: sleep 1000, volumes: ['/var/lib/db:/data:ro']}}\n"
         )
     };
     let first = compose("", "sleep 1000");
     let project = Project::new(lab.node(1), &[("compose.yaml", &first)])?;
+    let running = |column: &str| {
+        project.succeeds(&format!("stack ps --filter desired-state=running --format {{{{.{column}}}}} shop"), &[])
+    };
+    let expect_node = |node: &str| {
+        let nodes = running("Node")?;
+        ensure!(nodes.split_whitespace().eq([node, node]), "{nodes}");
+        project.succeeds("exec shop_db.1 ls /data", &["rows"]).map(drop)
+    };
     project.succeeds("node update --availability pause h2", &[])?;
     project.succeeds("deploy", &[])?;
     project.succeeds("exec shop_db.1 cp /etc/hosts /data/rows", &[])?;
     project.succeeds("node update --availability active h2", &[])?;
     project.write("compose.yaml", &compose("node.hostname==h2", "'false'"))?;
-    project.fails("deploy --yes", &["to return to its data", "The stack runs release 1"])?;
-    project.succeeds("exec shop_db.1 ls /data", &["rows"])?;
-    let running = || project.succeeds("service ps -q --filter desired-state=running shop_db", &[]);
-    let returned = running()?;
+    project.fails("deploy --yes", &["is only on its new node", "The stack runs release 1"])?;
+    expect_node("h1")?;
+    let returned = running("ID")?;
     project.write("compose.yaml", &first)?;
     project.succeeds("deploy", &["node.hostname==h1"])?;
-    ensure!(running()? == returned, "the task was replaced to remove the constraint");
+    ensure!(running("ID")? == returned, "a task was replaced to remove the constraint");
+
+    project.succeeds("stack rm shop", &[])?;
     project.write("compose.yaml", &compose("node.hostname==h2", "sleep 1000"))?;
-    project.succeeds("deploy --yes", &[])?;
-    project.succeeds("service ps --filter desired-state=running --format {{.Node}} shop_db", &["h2"]).map(drop)
+    wait::until("the question", || project.fails("deploy", &["shop_db would start empty on node h2, while node h1"]))?;
+    project.write("compose.yaml", &compose("node.hostname==h1", "sleep 1000"))?;
+    project.succeeds("deploy", &[])?;
+
+    // A drained node could not take the services back.
+    project.succeeds("node update --availability drain h1", &[])?;
+    shell(lab.node(2), "mkdir -p /var/lib/db && echo 1 >/var/lib/db/rows")?;
+    project.write("compose.yaml", &compose("node.hostname==h2", "'false', depends_on: [reader]"))?;
+    project.fails("deploy", &["still runs on node h1, so the copy of /var/lib/db on node h2 may lack"])?;
+    project.fails("deploy --yes", &["loses its constraint for node h1", "The stack runs release"])?;
+    expect_node("h2")
 }

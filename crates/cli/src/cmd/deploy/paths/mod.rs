@@ -228,7 +228,7 @@ impl PathPlan {
             return Ok(());
         }
         let replaced = replaced_mounts::find_replaced_mount(client, stack, deployed, &self.to_copy).await?;
-        let moved = moved_directories::find_move_to_empty_directory(client, stack, deployed).await?;
+        let moved = moved_directories::find_move_away_from_data(client, stack, deployed).await?;
         for question in replaced.into_iter().chain(moved) {
             // Scripts that were written for 0.4 deploy with the older reading, and give no --yes.
             if self.reading == Reading::Stack && !terminal::can_ask() {

@@ -11,8 +11,9 @@ use skep_rollout::specs::data_protection::{has_volumes_anywhere, host_path_of};
 use skep_rollout::specs::overlap::share_written_directory;
 use std::collections::BTreeSet;
 
-/// Describes a service that a new constraint would take from a server's directory with data to an empty one.
-pub(super) async fn find_move_to_empty_directory(
+/// Describes a service that a new constraint would take from a server's directory with data to an empty one, or to a
+/// copy that was made while the service went on writing.
+pub(super) async fn find_move_away_from_data(
     client: &Client,
     stack: &Stack,
     deployed: &Deployed,
@@ -33,22 +34,62 @@ pub(super) async fn find_move_to_empty_directory(
         // The node of a stopped service is not known here, so any with files counts.
         let earlier = nodes.iter().filter(|node| (used.is_empty() || used.contains(&node.id)) && !is_named(node));
         for directory in directories {
-            if measure_directory(client, &to.id, directory).await? != Some(0) {
+            let is_empty = measure_directory(client, &to.id, directory).await? == Some(0);
+            if !is_empty && (used.is_empty() || may_run_anywhere(&service.spec)) {
                 continue;
             }
             for from in earlier.clone() {
+                let bytes = measure_directory(client, &from.id, directory).await?;
                 // The earlier node may be down, and that is when people move a service.
-                if measure_directory(client, &from.id, directory).await?.map_or(!used.is_empty(), |bytes| bytes > 0) {
+                if is_empty && bytes.map_or(!used.is_empty(), |bytes| bytes > 0) {
+                    return Ok(Some(describe_empty_start(&service.name, to, directory, from)));
+                }
+                if bytes.is_some_and(|bytes| bytes > 0) {
+                    let name = &old.spec.name;
                     return Ok(Some(format!(
-                        "Service {} would start empty on node {}, while its data stays in {directory} of node {}. To \
-                         go on with that data, stop the service and copy the directory first.",
-                        service.name, to.description.hostname, from.description.hostname
+                        "Service {name} still runs on node {}, so the copy of {directory} on node {} may lack its \
+                         latest writes. To keep those, run skep service stop {name} and copy the directory again.",
+                        from.description.hostname, to.description.hostname
                     )));
                 }
             }
         }
     }
+    if deployed.is_empty() { find_start_away_from_data(client, stack).await } else { Ok(None) }
+}
+
+/// Does the same for a stack that is new or was removed. Only the files on other nodes show where it may have run.
+async fn find_start_away_from_data(client: &Client, stack: &Stack) -> CommandResult<Option<String>> {
+    let unplaced = ServiceSpec::default();
+    let named = |spec| newly_named_node(&unplaced, spec);
+    for service in stack.services.iter().filter(|service| !may_run_anywhere(&service.spec)) {
+        let directories = written_directories(&service.spec);
+        let Some(own) = named(&service.spec).filter(|_| !directories.is_empty()) else { continue };
+        let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
+        let Some(to) = nodes.iter().find(|node| has_name(node, own)) else { continue };
+        // Several services may use one path, each on its own node.
+        let partners = stack.services.iter().filter(|other| share_written_directory(&other.spec, &service.spec));
+        let taken = Vec::from_iter(partners.filter_map(|other| named(&other.spec)));
+        let is_free = |node: &&Node| node.status.state == "ready" && !taken.iter().any(|name| has_name(node, name));
+        for directory in directories {
+            for from in nodes.iter().filter(is_free) {
+                if measure_directory(client, &from.id, directory).await?.is_some_and(|bytes| bytes > 0)
+                    && measure_directory(client, &to.id, directory).await? == Some(0)
+                {
+                    return Ok(Some(describe_empty_start(&service.name, to, directory, from)));
+                }
+            }
+        }
+    }
     Ok(None)
+}
+
+fn describe_empty_start(service: &str, to: &Node, directory: &str, from: &Node) -> String {
+    format!(
+        "Service {service} would start empty on node {}, while node {} has data in {directory}. To go on with that \
+         data, stop what writes to it and copy the directory first.",
+        to.description.hostname, from.description.hostname
+    )
 }
 
 /// Describes a directory that is new to the stack and has files on some nodes only, while nothing leads its service there.
@@ -138,11 +179,11 @@ pub(super) fn has_name(node: &Node, name_or_id: &str) -> bool {
 
 /// Whether the managers choose the service's node, although it matters which one they take.
 fn goes_to_any_node(spec: &ServiceSpec) -> bool {
-    let is_free = spec.labels.get(BIND_MOUNTS_LABEL).is_some_and(|value| value == ANYWHERE);
-    spec.mode.replicated.is_some()
-        && spec.task_template.constraints().is_empty()
-        && !is_free
-        && !has_volumes_anywhere(spec)
+    spec.mode.replicated.is_some() && spec.task_template.constraints().is_empty() && !may_run_anywhere(spec)
+}
+
+fn may_run_anywhere(spec: &ServiceSpec) -> bool {
+    spec.labels.get(BIND_MOUNTS_LABEL).is_some_and(|value| value == ANYWHERE) || has_volumes_anywhere(spec)
 }
 
 /// Returns the name or id in a constraint that only `new` has.

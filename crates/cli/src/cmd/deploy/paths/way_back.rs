@@ -1,17 +1,19 @@
-//! Names the present node of a service before a release first moves it away from a server's directory. A rollback only
-//! restores the earlier constraints, so without one it would start the earlier version on the new node, without its data.
+//! Decides where a service goes if a release fails to move it away from a server's directory. A rollback only restores
+//! the earlier constraints, so those must name the present node if that can take the service back, and must not if it
+//! cannot.
 
 use super::carry_over::{edit_service, require_no_release_in_progress};
 use super::moved_directories::{has_name, newly_named_node};
 use super::transfers::is_rerun_by_update;
 use crate::cmd::stack::list_objects::{DeployedService, fetch_services_by_name};
-use crate::cmd::stack::server_directories::{fetch_used_nodes, measure_directory, written_directories};
+use crate::cmd::stack::server_directories::{fetch_used_nodes, measure_directory};
 use crate::flags::stack::ProjectDeployFlags;
 use crate::{Client, CommandResult};
 use skep_api_types::node::Node;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
 use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, STAY, names_a_node};
+use skep_rollout::specs::data_protection::data_directories;
 
 pub(in crate::cmd::deploy) async fn keep_way_back(
     client: &Client,
@@ -19,23 +21,32 @@ pub(in crate::cmd::deploy) async fn keep_way_back(
     stack: &Stack,
     flags: &ProjectDeployFlags,
 ) -> CommandResult {
-    let is_placed =
-        |spec: &ServiceSpec| spec.task_template.constraints().iter().any(|constraint| names_a_node(constraint));
     let mut services = Vec::from_iter(stack.services.iter().map(|service| &*service.spec));
-    services.retain(|spec| is_placed(spec) && !written_directories(spec).is_empty());
+    services.retain(|spec| is_placed(spec) && data_directories(spec).all().next().is_some());
     if flags.rollout.diff || services.is_empty() {
         return Ok(());
     }
     let deployed = fetch_services_by_name(client, name).await?;
     for new in services {
-        let Some(old) = deployed.get(&new.name).filter(|old| !is_placed(&old.spec)) else { continue };
-        let Some(hostname) = find_node_to_return_to(client, old, new).await? else { continue };
+        let Some(old) = deployed.get(&new.name).filter(|old| can_change_constraints(old)) else { continue };
+        let Some(node) = find_node_to_leave(client, old, new).await? else { continue };
+        let hostname = &node.description.hostname;
+        let can_return = node.status.state == "ready" && node.spec.availability == "active";
+        let mut constraints = old.spec.task_template.constraints().to_vec();
+        let notice = if can_return && !is_placed(&old.spec) && has_files(client, &node, &old.spec, new).await? {
+            constraints.push(format!("node.hostname=={hostname}"));
+            format!("gets the constraint node.hostname=={hostname}, to return to its data if the move fails")
+        } else if !can_return && is_placed(&old.spec) {
+            constraints.retain(|constraint| !names_a_node(constraint));
+            format!("loses its constraint for node {hostname}, which could not take it back if the move fails")
+        } else {
+            continue;
+        };
         require_no_release_in_progress(client, name).await?;
-        let constraint = format!("node.hostname=={hostname}");
-        println!("Service {} gets the constraint {constraint}, to return to its data if the move fails", new.name);
-        // Its tasks meet the constraint, and so are not replaced.
+        println!("Service {} {notice}", new.name);
+        // Its tasks meet these constraints, and so are not replaced.
         edit_service(client, old, |spec| {
-            spec.placement_mut().constraints.push(constraint.clone());
+            spec.placement_mut().constraints.clone_from(&constraints);
             Ok(())
         })
         .await?;
@@ -43,34 +54,36 @@ pub(in crate::cmd::deploy) async fn keep_way_back(
     Ok(())
 }
 
-/// Returns the name of the node that `new` takes the service from, if that has its data and could run it again.
-async fn find_node_to_return_to(
-    client: &Client,
-    old: &DeployedService,
-    new: &ServiceSpec,
-) -> CommandResult<Option<String>> {
-    let Some(named) = newly_named_node(&old.spec, new).filter(|_| can_take_constraint(old)) else { return Ok(None) };
-    let used = fetch_used_nodes(client, old).await?;
-    let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
-    let Some(node) = nodes.iter().find(|node| used.len() == 1 && used.contains(&node.id)) else { return Ok(None) };
-    if has_name(node, named) || node.status.state != "ready" || node.spec.availability != "active" {
-        return Ok(None);
-    }
-    for directory in &written_directories(&old.spec) & &written_directories(new) {
-        if measure_directory(client, &node.id, directory).await?.is_some_and(|bytes| bytes > 0) {
-            return Ok(Some(node.description.hostname.clone()));
-        }
-    }
-    Ok(None)
+fn is_placed(spec: &ServiceSpec) -> bool {
+    spec.task_template.constraints().iter().any(|constraint| names_a_node(constraint))
 }
 
-/// Whether naming its node changes nothing for a service. A standby needs another node, and an unfinished update needs
-/// its previous spec.
-fn can_take_constraint(service: &DeployedService) -> bool {
+/// Whether a service stays where it is, with or without a constraint for its node. A standby needs another node, and an
+/// unfinished update needs its previous spec.
+fn can_change_constraints(service: &DeployedService) -> bool {
     let labels = &service.spec.labels;
     service.spec.mode.replicated.is_some()
         && labels.get(BIND_MOUNTS_LABEL).is_some_and(|value| value == STAY)
         && !labels.contains_key(skep_settings::STANDBY)
         && !is_rerun_by_update(service)
         && matches!(service.update_state(), "" | "completed" | "rollback_completed")
+}
+
+/// Returns the only node of a service, if `new` names another.
+async fn find_node_to_leave(client: &Client, old: &DeployedService, new: &ServiceSpec) -> CommandResult<Option<Node>> {
+    let Some(named) = newly_named_node(&old.spec, new) else { return Ok(None) };
+    let used = fetch_used_nodes(client, old).await?;
+    let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
+    Ok(nodes.into_iter().find(|node| used.len() == 1 && used.contains(&node.id) && !has_name(node, named)))
+}
+
+/// Whether `node` has files in a directory that both specs mount.
+async fn has_files(client: &Client, node: &Node, old: &ServiceSpec, new: &ServiceSpec) -> CommandResult<bool> {
+    let kept = data_directories(new);
+    for directory in data_directories(old).all().filter(|directory| kept.overlaps(directory)) {
+        if measure_directory(client, &node.id, directory).await?.is_some_and(|bytes| bytes > 0) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

@@ -76,8 +76,8 @@ async fn find_directory(
             if measure_directory(client, &node.id, directory).await?.is_some_and(|bytes| bytes > 0) {
                 let name = &node.description.hostname;
                 return Ok(Some(format!(
-                    "node {name} also has files in {directory}. To go on with those, deploy it with the constraint \
-                     node.hostname=={name}"
+                    "node {name} also has files in {directory}. To go on with those, without its latest writes, deploy it \
+                     with the constraint node.hostname=={name}"
                 )));
             }
         }
