@@ -10,7 +10,7 @@ use crate::volumes::disk_restore::last_restore;
 use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, DataDirectories, names_a_node};
 use skep_model::container::MountKind;
 use skep_model::feature_level::FeatureLevel;
-use skep_model::node::{Node, Role};
+use skep_model::node::{Availability, Node, NodeState, Role};
 use skep_model::service::{Placement, Service, ServiceMode, ServiceSpec, TaskSpec};
 use skep_model::task::Task;
 use skep_model::task_bind_mounts::constraints_that_name_a_node;
@@ -106,6 +106,22 @@ pub(crate) fn find_excluded_home<'a>(store: &'a Store, service: &Service, task: 
 /// because its labels or role have changed, which moves no data.
 pub(crate) fn names_one_node(placement: &Placement) -> bool {
     placement.constraints.iter().any(|constraint| names_a_node(constraint))
+}
+
+/// Whether a service has moved to the node that `present` names, and could start nowhere with the `earlier` placement.
+pub(crate) fn is_way_back_closed(store: &Store, present: &ServiceSpec, earlier: &Placement) -> bool {
+    let home = homes_of_service(store, &present.name).and_then(|homes| homes.replicas.get("1"));
+    let Some(home) = home.and_then(|home| store.node(home.node.as_str())) else { return false };
+    let takes_back = |node: &Node| {
+        node.spec.availability == Availability::Active
+            && node.status.state != NodeState::Down
+            && node_satisfies_placement(earlier, node)
+    };
+    stays_with_bind_mounts(present)
+        && names_one_node(&present.task.placement)
+        && node_satisfies_placement(&present.task.placement, home)
+        && !node_satisfies_placement(earlier, home)
+        && !(names_one_node(earlier) && store.nodes().any(|node| takes_back(node)))
 }
 
 /// Explains why the named volumes of `task` must not move to the node `to`, if its bind mounts would stay behind.

@@ -1,7 +1,7 @@
 //! Decides which spec a rollback of a service restores.
 
 use crate::backups::volume_plan::sync_backup_status;
-use crate::bind_mounts::allows_last_node_before_restore;
+use crate::bind_mounts::{allows_last_node_before_restore, is_way_back_closed};
 use crate::standbys::validate_standby_settings;
 use crate::store::Store;
 use skep_model::Timestamp;
@@ -22,9 +22,9 @@ pub fn spec_to_restore(store: &Store, service: &Service) -> Option<(ServiceSpec,
     let state = service.update_status.as_ref().map(|status| status.state);
     let constraints = &service.spec.task.placement.constraints;
     let has_succeeded = !matches!(state, Some(UpdateState::Updating | UpdateState::Paused));
-    if (has_succeeded || allows_last_node_before_restore(store, &service.spec))
-        && returns_to_earlier_node(&spec.task.placement.constraints, &service.spec.labels, constraints)
-    {
+    let has_newer_data = (has_succeeded || allows_last_node_before_restore(store, &service.spec))
+        && returns_to_earlier_node(&spec.task.placement.constraints, &service.spec.labels, constraints);
+    if has_newer_data || is_way_back_closed(store, &service.spec, &spec.task.placement) {
         spec.task.placement.constraints.clone_from(constraints);
         kept.push("constraints");
     }

@@ -15,7 +15,7 @@ mod safe_subpath;
 
 pub use atomic_file::{AtomicFile, Durability};
 pub use directory_removal::remove_directory_in_use;
-pub use file_bytes::estimate_file_bytes;
+pub use file_bytes::{FileSurvey, estimate_file_bytes, survey_files};
 #[cfg(target_os = "linux")]
 pub use memfd::{create_executable_memfd, create_sealed_memfd};
 pub use mutex::lock_ignoring_poison;

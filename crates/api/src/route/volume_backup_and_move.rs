@@ -101,11 +101,12 @@ async fn discard_download(State(backend): State<ApiBackend>, NameParam(name): Na
     no_content_response()
 }
 
-/// Says roughly how much this node has at the path `source`.
+/// Says roughly how much this node has at the path `source`, and when that was last written.
 async fn measure_import(query: QueryParams) -> HandlerResult {
     let source = std::path::PathBuf::from(query.get("source"));
-    let measured = tokio::task::spawn_blocking(move || skep_os::estimate_file_bytes(&source)).await;
-    ok_json(&json!({"Bytes": measured.map_err(|error| skep_model::Error::internal(error.to_string()))?}))
+    let measured = tokio::task::spawn_blocking(move || skep_os::survey_files(&source)).await;
+    let survey = measured.map_err(|error| skep_model::Error::internal(error.to_string()))?;
+    ok_json(&json!({"Bytes": survey.bytes, "Modified": survey.modified_s, "IsWhole": survey.is_whole}))
 }
 
 /// Copies the path `source` of this node into a volume. With `prepare`, it only gets ready for that.

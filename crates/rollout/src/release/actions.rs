@@ -81,11 +81,8 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
         }
         Step::Restore(name) => {
             let old = earlier_state_of(plan, name)?;
-            if let Some(present) = find_with_status(session, plan, name).await? {
-                room::require_room_to_restore(session, plan, &present, &old.spec).await?;
-            }
-            let must_return = data_moves::has_left_a_partner(session, plan, &old.spec).await?;
-            let restored = restore(session, &old, must_return).await;
+            let destination = choose_destination(session, plan, &old.spec).await?;
+            let restored = restore(session, &old, destination).await;
             restored.map_err(|error| error.context(format!("service {name}")))
         }
         Step::WithdrawJob(name) => withdraw_job(session, plan, name).await,
@@ -238,9 +235,29 @@ async fn recreate(session: &dyn Session, plan: &Plan, old: &Lossless<Service>) -
     .await
 }
 
-/// Gives a service the spec that it had in `old`, with its present backups and standby. After a successful move with
-/// its bind mounts it stays on the new node, unless it `must_return`.
-async fn restore(session: &dyn Session, old: &Lossless<Service>, must_return: bool) -> Result {
+/// Where a rollback takes a service that the release has moved with its bind mounts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Destination {
+    /// The new node if the move has succeeded, and otherwise the earlier one.
+    ByOutcome,
+    EarlierNode,
+    NewNode,
+}
+
+/// Fails if the service runs, and no node could take its earlier spec `old`.
+async fn choose_destination(session: &dyn Session, plan: &Plan, old: &ServiceSpec) -> Result<Destination> {
+    if let Some(present) = find_with_status(session, plan, &old.name).await? {
+        if room::must_keep_constraints(session, plan, &present.spec, old).await {
+            return Ok(Destination::NewNode);
+        }
+        room::require_room_to_restore(session, plan, &present, old).await?;
+    }
+    let must_return = data_moves::has_left_a_partner(session, plan, old).await?;
+    Ok(if must_return { Destination::EarlierNode } else { Destination::ByOutcome })
+}
+
+/// Gives a service the spec that it had in `old`, with its present backups and standby.
+async fn restore(session: &dyn Session, old: &Lossless<Service>, destination: Destination) -> Result {
     session.announce(format!("Rolling back service {}", old.spec.name));
     let mut warnings = [None, None, None];
     let updated = requests::update_service(session, &old.id, |present| {
@@ -250,12 +267,19 @@ async fn restore(session: &dyn Session, old: &Lossless<Service>, must_return: bo
         let volumes = if may_lack_volumes { keep_present_volumes(&mut spec, &present.spec) } else { None };
         let mut node = keep_present_node(&mut spec, present);
         let earlier = old.spec.task_template.constraints();
-        let returns = must_return && spec.task_template.constraints() != earlier;
+        let returns = destination == Destination::EarlierNode && spec.task_template.constraints() != earlier;
         if returns {
             spec.placement_mut().constraints = earlier.to_vec();
             node = Some(format!(
                 "WARNING: service {} returns to its earlier node, where another service uses its directory. What it \
                  has written meanwhile stays on the other node",
+                spec.name
+            ));
+        }
+        if destination == Destination::NewNode {
+            spec.placement_mut().constraints = present.spec.task_template.constraints().to_vec();
+            node = Some(format!(
+                "WARNING: service {} stays on its new node, because the earlier one cannot take it back",
                 spec.name
             ));
         }

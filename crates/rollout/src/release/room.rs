@@ -12,6 +12,7 @@ use skep_api_types::Lossless;
 use skep_api_types::paths::stack_path;
 use skep_api_types::release::RoomRequest;
 use skep_api_types::service::{Service, ServiceSpec};
+use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, STAY, names_a_node};
 
 pub(super) async fn require_room(session: &dyn Session, plan: &Plan) -> Result {
     let mut needs = describe_needs(plan);
@@ -80,11 +81,35 @@ pub(super) async fn require_room_to_restore(
     if !stops_running_tasks(present, old) || !wants_tasks(old) {
         return Ok(());
     }
+    refusal_to_restore(session, plan, old).await.map_or(Ok(()), |reason| Err(keeps_running(present, &reason)))
+}
+
+/// Whether `present` has moved with its bind mounts, and its earlier spec `old` would find a node only with the present
+/// constraints, as when the earlier node has been drained.
+pub(super) async fn must_keep_constraints(
+    session: &dyn Session,
+    plan: &Plan,
+    present: &ServiceSpec,
+    old: &ServiceSpec,
+) -> bool {
+    let constraints = present.task_template.constraints();
+    let has_moved = present.labels.get(BIND_MOUNTS_LABEL).is_some_and(|value| value == STAY)
+        && constraints != old.task_template.constraints()
+        && constraints.iter().any(|constraint| names_a_node(constraint));
+    if !has_moved || refusal_to_restore(session, plan, old).await.is_none() {
+        return false;
+    }
+    let mut staying = old.clone();
+    staying.placement_mut().constraints = constraints.to_vec();
+    refusal_to_restore(session, plan, &staying).await.is_none()
+}
+
+async fn refusal_to_restore(session: &dyn Session, plan: &Plan, old: &ServiceSpec) -> Option<String> {
     // The other changed services are rolled back too.
     let vacating = plan.before.keys().filter(|name| !plan.change(name).is_some_and(|it| it.is_one_shot));
     let request =
         RoomRequest { services: vec![old.clone()], vacating: vacating.cloned().collect(), ..RoomRequest::default() };
-    refusal_of(session, plan, &request).await.map_or(Ok(()), |reason| Err(keeps_running(present, &reason)))
+    refusal_of(session, plan, &request).await
 }
 
 /// Fails if a rollback would remove the renamed service `present`, and no node could take the service of the old name.

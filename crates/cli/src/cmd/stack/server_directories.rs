@@ -8,6 +8,7 @@ use skep_api_types::mount::Mount;
 use skep_api_types::node::Node;
 use skep_api_types::service::ServiceSpec;
 use skep_model::bind_mounts::may_hold_data;
+use skep_os::FileSurvey;
 use skep_rollout::specs::data_protection::host_path_of;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -48,6 +49,14 @@ pub(crate) async fn fetch_used_nodes(client: &Client, service: &DeployedService)
 
 /// Returns roughly how many bytes a node has in its `directory`, or `None` if it does not say.
 pub(crate) async fn measure_directory(client: &Client, node_id: &str, directory: &str) -> CommandResult<Option<u64>> {
+    Ok(survey_directory(client, node_id, directory).await?.map(|survey| survey.bytes))
+}
+
+pub(crate) async fn survey_directory(
+    client: &Client,
+    node_id: &str,
+    directory: &str,
+) -> CommandResult<Option<FileSurvey>> {
     // Measuring involves no volume, but the route needs a name.
     let route = format!("/skep/nodes/{}/skep/volumes/none/import", encode_path_segment(node_id));
     match client.get(&(route + &build_query_string(&[("source", directory)]))).await {
@@ -58,7 +67,11 @@ pub(crate) async fn measure_directory(client: &Client, node_id: &str, directory:
             }
             Ok(None)
         }
-        response => Ok(response?["Bytes"].as_u64()),
+        response => {
+            let body = response?;
+            let modified_s = body["Modified"].as_i64().unwrap_or_default();
+            Ok(body["Bytes"].as_u64().map(|bytes| FileSurvey { bytes, modified_s, is_whole: body["IsWhole"] == true }))
+        }
     }
 }
 

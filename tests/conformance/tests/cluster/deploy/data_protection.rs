@@ -231,6 +231,30 @@ pub(super) fn failed_first_move(lab: &Lab) -> Result<()> {
     shell(lab.node(2), "mkdir -p /var/lib/db && echo 1 >/var/lib/db/rows")?;
     project.write("compose.yaml", &compose("node.hostname==h2", "'false', depends_on: [reader]"))?;
     project.fails("deploy", &["still runs on node h1, so the copy of /var/lib/db on node h2 may lack"])?;
-    project.fails("deploy --yes", &["loses its constraint for node h1", "The stack runs release"])?;
+    project.fails("deploy --yes", &["shop_db stays on its new node", "The stack runs release"])?;
     expect_node("h2")
+}
+
+/// The way that the manual recommends needs no `--yes` with a fresh copy, although a job cannot be stopped.
+pub(super) fn move_with_a_job(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = |node: &str| {
+        let common = "image: busybox, stop_grace_period: 100ms, volumes: [/var/lib/db:/data]";
+        let placement = format!("placement: {{constraints: [node.hostname=={node}]}}");
+        format!(
+            "name: shop\nservices:\n  \
+             db: {{{common}, command: sleep 1000, deploy: {{update_config: {{monitor: 1s}}, {placement}}}}}\n  \
+             export: {{{common}, command: cp /etc/hosts /data/export, deploy: {{mode: replicated-job, {placement}}}}}\n"
+        )
+    };
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose("h1"))])?;
+    project.succeeds("deploy", &[])?;
+    wait::until("the job's file", || shell(lab.node(1), "test -s /var/lib/db/export"))?;
+    project.succeeds("service stop shop_db", &[])?;
+    shell(lab.node(2), "mkdir /var/lib/db && echo 1 >/var/lib/db/rows && touch -d 2020-01-01 /var/lib/db/rows")?;
+    project.write("compose.yaml", &compose("h2"))?;
+    project.fails("deploy", &["while node h1 has newer files"])?;
+    shell(lab.node(2), "touch /var/lib/db/rows")?;
+    project.succeeds("deploy", &[])?;
+    project.succeeds("exec shop_db.1 ls /data", &["rows"]).map(drop)
 }

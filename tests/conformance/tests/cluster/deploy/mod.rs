@@ -119,6 +119,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_moves_a_stopped_service_and_its_job_to_a_fresh_copy",
+        options: || Options::for_test(2),
+        run: |lab| data_protection::move_with_a_job(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_through_another_manager_keeps_a_local_image",
         options: || Options::for_test(2),
         run: |lab| data_protection::local_image_through_another_manager(lab),

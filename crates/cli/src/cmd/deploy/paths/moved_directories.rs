@@ -1,7 +1,11 @@
 //! Looks whether a service finds the data of a server's directory on the node that a deploy gives it.
 
+use super::transfers::is_rerun_by_update;
 use super::{Deployed, predecessors_of};
-use crate::cmd::stack::server_directories::{fetch_used_nodes, measure_directory, written_directories};
+use crate::cmd::stack::list_objects::DeployedService;
+use crate::cmd::stack::server_directories::{
+    fetch_used_nodes, measure_directory, survey_directory, written_directories,
+};
 use crate::{Client, CommandResult};
 use skep_api_types::node::Node;
 use skep_api_types::service::ServiceSpec;
@@ -11,54 +15,69 @@ use skep_rollout::specs::data_protection::{has_volumes_anywhere, host_path_of};
 use skep_rollout::specs::overlap::share_written_directory;
 use std::collections::BTreeSet;
 
+/// A copy may get its times from another clock, or from an archive that rounds them.
+const COPY_TIME_TOLERANCE_S: i64 = 2;
+
 /// Describes a service that a new constraint would take from a server's directory with data to an empty one, or to a
-/// copy that was made while the service went on writing.
+/// copy that lacks its latest writes.
 pub(super) async fn find_move_away_from_data(
     client: &Client,
     stack: &Stack,
     deployed: &Deployed,
 ) -> CommandResult<Option<String>> {
-    let services = stack.services.iter();
-    for (service, old) in
-        services.flat_map(|new| predecessors_of(&new.name, stack, deployed).map(move |old| (new, old)))
-    {
-        let Some(named) = newly_named_node(&old.spec, &service.spec) else { continue };
-        let directories = &written_directories(&old.spec) & &written_directories(&service.spec);
-        if directories.is_empty() {
-            continue;
-        }
-        let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
-        let used = fetch_used_nodes(client, old).await?;
-        let is_named = |node: &&Node| has_name(node, named);
-        let Some(to) = nodes.iter().find(is_named) else { continue };
-        // The node of a stopped service is not known here, so any with files counts.
-        let earlier = nodes.iter().filter(|node| (used.is_empty() || used.contains(&node.id)) && !is_named(node));
-        for directory in directories {
-            let is_empty = measure_directory(client, &to.id, directory).await? == Some(0);
-            if !is_empty && (used.is_empty() || may_run_anywhere(&service.spec)) {
-                continue;
-            }
-            for from in earlier.clone() {
-                let bytes = measure_directory(client, &from.id, directory).await?;
-                // The earlier node may be down, and that is when people move a service.
-                if is_empty && bytes.map_or(!used.is_empty(), |bytes| bytes > 0) {
-                    return Ok(Some(describe_empty_start(&service.name, to, directory, from)));
-                }
-                if bytes.is_some_and(|bytes| bytes > 0) {
-                    let name = &old.spec.name;
-                    return Ok(Some(format!(
-                        "Service {name} still runs on node {}, so the copy of {directory} on node {} may lack its \
-                         latest writes. To keep those, run skep service stop {name} and copy the directory again.",
-                        from.description.hostname, to.description.hostname
-                    )));
-                }
+    for service in &stack.services {
+        for old in predecessors_of(&service.name, stack, deployed) {
+            if let Some(problem) = check_move(client, old, &service.spec).await? {
+                return Ok(Some(problem));
             }
         }
     }
     if deployed.is_empty() { find_start_away_from_data(client, stack).await } else { Ok(None) }
 }
 
-/// Does the same for a stack that is new or was removed. Only the files on other nodes show where it may have run.
+async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -> CommandResult<Option<String>> {
+    let directories = &written_directories(&old.spec) & &written_directories(new);
+    let Some(named) = newly_named_node(&old.spec, new).filter(|_| !directories.is_empty()) else { return Ok(None) };
+    let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
+    let Some(to) = nodes.iter().find(|node| has_name(node, named)) else { return Ok(None) };
+    let used = fetch_used_nodes(client, old).await?;
+    // Only a constraint tells the node of a stopped service. Without one, any node with files counts.
+    let is_earlier = |node: &&Node| match newly_named_node(&ServiceSpec::default(), &old.spec) {
+        _ if !used.is_empty() => used.contains(&node.id),
+        own => own.is_none_or(|own| has_name(node, own)),
+    };
+    // Jobs and global services cannot be stopped, so the user could not avoid the question.
+    let is_writing = !used.is_empty() && old.spec.mode.replicated.is_some() && !is_rerun_by_update(old);
+    for directory in directories {
+        let Some(copy) = survey_directory(client, &to.id, directory).await? else { continue };
+        for from in nodes.iter().filter(is_earlier).filter(|node| node.id != to.id) {
+            let original = survey_directory(client, &from.id, directory).await?;
+            // The earlier node may be down, and that is when people move a service.
+            if copy.bytes == 0 && original.as_ref().map_or(!used.is_empty(), |original| original.bytes > 0) {
+                return Ok(Some(describe_empty_start(&new.name, to, directory, from)));
+            }
+            let Some(original) = original.filter(|it| it.bytes > 0 && !may_run_anywhere(new)) else { continue };
+            let name = &old.spec.name;
+            let source = &from.description.hostname;
+            let target = &to.description.hostname;
+            if is_writing {
+                return Ok(Some(format!(
+                    "Service {name} still runs on node {source}, so the copy of {directory} on node {target} may lack \
+                     its latest writes. To keep those, run skep service stop {name} and copy the directory again."
+                )));
+            }
+            if copy.is_whole && original.modified_s > copy.modified_s.saturating_add(COPY_TIME_TOLERANCE_S) {
+                return Ok(Some(format!(
+                    "Service {name} would go on with {directory} of node {target}, while node {source} has newer files \
+                     there. To keep those, copy the directory first."
+                )));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Looks for an empty start in a stack that is new or was removed. Only the files on other nodes show where it may have run.
 async fn find_start_away_from_data(client: &Client, stack: &Stack) -> CommandResult<Option<String>> {
     let unplaced = ServiceSpec::default();
     let named = |spec| newly_named_node(&unplaced, spec);

@@ -1,6 +1,5 @@
-//! Decides where a service goes if a release fails to move it away from a server's directory. A rollback only restores
-//! the earlier constraints, so those must name the present node if that can take the service back, and must not if it
-//! cannot.
+//! Names the present node of a service before a release first moves it away from a server's directory. A rollback only
+//! restores the earlier constraints, so without one it would start the earlier version on the new node, without its data.
 
 use super::carry_over::{edit_service, require_no_release_in_progress};
 use super::moved_directories::{has_name, newly_named_node};
@@ -28,25 +27,17 @@ pub(in crate::cmd::deploy) async fn keep_way_back(
     }
     let deployed = fetch_services_by_name(client, name).await?;
     for new in services {
-        let Some(old) = deployed.get(&new.name).filter(|old| can_change_constraints(old)) else { continue };
+        let Some(old) = deployed.get(&new.name).filter(|old| can_take_constraint(old)) else { continue };
         let Some(node) = find_node_to_leave(client, old, new).await? else { continue };
-        let hostname = &node.description.hostname;
-        let can_return = node.status.state == "ready" && node.spec.availability == "active";
-        let mut constraints = old.spec.task_template.constraints().to_vec();
-        let notice = if can_return && !is_placed(&old.spec) && has_files(client, &node, &old.spec, new).await? {
-            constraints.push(format!("node.hostname=={hostname}"));
-            format!("gets the constraint node.hostname=={hostname}, to return to its data if the move fails")
-        } else if !can_return && is_placed(&old.spec) {
-            constraints.retain(|constraint| !names_a_node(constraint));
-            format!("loses its constraint for node {hostname}, which could not take it back if the move fails")
-        } else {
+        if node.status.state != "ready" || !has_files(client, &node, &old.spec, new).await? {
             continue;
-        };
+        }
         require_no_release_in_progress(client, name).await?;
-        println!("Service {} {notice}", new.name);
-        // Its tasks meet these constraints, and so are not replaced.
+        let constraint = format!("node.hostname=={}", node.description.hostname);
+        println!("Service {} gets the constraint {constraint}, to return to its data if the move fails", new.name);
+        // Its tasks meet the constraint, and so are not replaced.
         edit_service(client, old, |spec| {
-            spec.placement_mut().constraints.clone_from(&constraints);
+            spec.placement_mut().constraints.push(constraint.clone());
             Ok(())
         })
         .await?;
@@ -58,11 +49,12 @@ fn is_placed(spec: &ServiceSpec) -> bool {
     spec.task_template.constraints().iter().any(|constraint| names_a_node(constraint))
 }
 
-/// Whether a service stays where it is, with or without a constraint for its node. A standby needs another node, and an
+/// Whether a service has no constraint for its node, and stays there anyway. A standby needs another node, and an
 /// unfinished update needs its previous spec.
-fn can_change_constraints(service: &DeployedService) -> bool {
+fn can_take_constraint(service: &DeployedService) -> bool {
     let labels = &service.spec.labels;
     service.spec.mode.replicated.is_some()
+        && !is_placed(&service.spec)
         && labels.get(BIND_MOUNTS_LABEL).is_some_and(|value| value == STAY)
         && !labels.contains_key(skep_settings::STANDBY)
         && !is_rerun_by_update(service)

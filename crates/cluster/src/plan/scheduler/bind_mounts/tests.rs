@@ -282,6 +282,24 @@ fn a_rollback_undoes_only_a_move_that_has_not_succeeded() {
 }
 
 #[test]
+fn a_failed_move_returns_only_to_a_node_that_can_take_the_service() {
+    let restored_constraints = |change: fn(&mut TestCluster)| {
+        let mut world = TestCluster::with_current_version_nodes(3);
+        let id = world.create_service(constrained_to_node(app("db", &["/srv/data"]), "n2"));
+        world.run_with_volumes_until_idle();
+        world.update_service(&id, |spec| spec.task.placement.constraints = vec!["node.hostname==n3".into()]);
+        assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
+        change(&mut world);
+        let service = world.store.service(id.as_str()).unwrap();
+        spec_to_restore(&world.store, service).unwrap().0.task.placement.constraints
+    };
+    assert_eq!(restored_constraints(|_| {}), ["node.hostname==n2"]);
+    assert_eq!(restored_constraints(|world| world.set_availability("n2", Availability::Drain)), ["node.hostname==n3"]);
+    assert_eq!(restored_constraints(|world| world.set_availability("n2", Availability::Pause)), ["node.hostname==n3"]);
+    assert_eq!(restored_constraints(|world| world.set_node_state("n2", NodeState::Down)), ["node.hostname==n3"]);
+}
+
+#[test]
 fn a_service_finds_its_directory_again_after_a_release_without_it() {
     for between in [spec_with_volumes("db", 1, &["data"]), app("db", &["/srv/other"])] {
         let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
