@@ -95,11 +95,14 @@ pub(crate) fn find_home<'a>(store: &'a Store, task: &Task) -> Option<&'a BindMou
 /// No new task of the replica can then start anywhere.
 pub(crate) fn find_excluded_home<'a>(store: &'a Store, service: &Service, task: &Task) -> Option<&'a BindMountHome> {
     let placement = &service.spec.task.placement;
-    if !stays_with_bind_mounts(&service.spec) || names_one_node(placement) {
+    if !stays_with_bind_mounts(&service.spec) {
         return None;
     }
     let home = find_home(store, task)?;
-    (!node_satisfies_placement(placement, store.node(home.node.as_str())?)).then_some(home)
+    let node = store.node(home.node.as_str())?;
+    let named =
+        Placement { constraints: Vec::from_iter(constraints_that_name_a_node(placement)), ..Placement::default() };
+    (node_satisfies_placement(&named, node) && !node_satisfies_placement(placement, node)).then_some(home)
 }
 
 /// Whether the constraints name one node. That is how a user moves a replica. Any other constraint may exclude a node

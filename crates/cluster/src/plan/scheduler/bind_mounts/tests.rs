@@ -153,13 +153,20 @@ fn a_constraint_that_names_no_node_moves_nothing() {
 
 #[test]
 fn a_task_keeps_running_when_its_node_loses_a_required_label() {
-    for (is_restarted, labelled) in [(false, &["n2"][..]), (true, &["n2"]), (false, &["n2", "n3"])] {
+    let cases = [
+        (false, &["n2"][..], None),
+        (true, &["n2"], None),
+        (false, &["n2", "n3"], None),
+        (true, &["n2", "n3"], Some("node.hostname==n2")),
+    ];
+    for (is_restarted, labelled, named) in cases {
         let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
         for node in labelled {
             world.edit_node_spec(node, |spec| drop(spec.labels.insert("store".into(), "1".into())));
         }
         world.update_service(&id, |spec| {
             spec.task.placement.constraints.push("node.labels.store==1".into());
+            spec.task.placement.constraints.extend(named.map(str::to_owned));
             spec.task.force_update += u64::from(is_restarted);
         });
         world.run_with_volumes_until_idle();
