@@ -103,6 +103,7 @@
 - reason: A container starts with some settings for which Docker's runtime or log driver fails, and the reverse holds for a device outside `/dev`.
   differences:
     - {at: 'ContainerStart status', docker: '500', skep: '204', topic: '.*(LogConfig\.Type|Propagation usual "r?slave").*'}
+    - {at: 'ContainerStart status', docker: '500', skep: '204', topic: '.*Ulimits\[\]\.Soft (absent|zero).*', occurs: sometimes}
     - {at: 'ContainerStart status', docker: '204', skep: '500', topic: '.*(PathInContainer|MemorySwap invalid).*'}
     - {at: 'probe status', docker: '"the container has no log"', skep: 'success', topic: '.*LogConfig\.Type.*'}
     - {at: 'tasks tasks', docker: '"fail"', skep: '1', topic: '.*(sctp|r?slave"|Hosts invalid|Type (absent|zero)|OomScoreAdj invalid|Hard invalid).*', ends_case: true}
