@@ -94,7 +94,8 @@ fn what_cannot_be_prepared_is_tried_once_a_delay(lab: &mut Lab) -> Result<()> {
         for limit in [&[][..], &["--restart-max-attempts", "100"]] {
             let name = format!("{mode}-{}", limit.len());
             let args = [&broken[..], &["--mode", mode], limit, &["busybox", "sleep", "100"]].concat();
-            names.insert(create(node, &name, &args)?.lines().next().unwrap_or_default().to_owned(), name);
+            let created = Instant::now();
+            names.insert(create(node, &name, &args)?.lines().next().unwrap_or_default().to_owned(), (name, created));
         }
     }
     let mut seen = BTreeMap::new();
@@ -103,11 +104,14 @@ fn what_cannot_be_prepared_is_tried_once_a_delay(lab: &mut Lab) -> Result<()> {
         note_tasks(node, &mut seen)?;
         std::thread::sleep(wait::POLL);
     }
-    // The first one, the one that is made at once, and one at the end of each delay.
-    let delays = usize::try_from(begin.elapsed().as_secs() / DELAY.as_secs())?;
-    for (id, name) in names {
+    let delays_since = |start: Instant| usize::try_from(start.elapsed().as_secs() / DELAY.as_secs());
+    let watched = delays_since(begin)?;
+    for (id, (name, created)) in names {
         let made = seen.get(&id).map_or(0, BTreeSet::len);
-        ensure!((delays..=delays + 3).contains(&made), "{name}: {made} tasks in {delays} delays");
+        // The first one, the one that is made at once, and one at the end of each delay. The task history also has those
+        // from the time in which the other services were created.
+        let delays = delays_since(created)?;
+        ensure!((watched..=delays + 3).contains(&made), "{name}: {made} tasks in {delays} delays");
     }
     Ok(())
 }
