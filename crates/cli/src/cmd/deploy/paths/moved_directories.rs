@@ -42,9 +42,9 @@ async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -
     let Some(to) = nodes.iter().find(|node| has_name(node, named)) else { return Ok(None) };
     let used = fetch_used_nodes(client, old).await?;
     // Only a constraint tells the node of a stopped service. Without one, any node with files counts.
-    let is_earlier = |node: &&Node| match newly_named_node(&ServiceSpec::default(), &old.spec) {
-        _ if !used.is_empty() => used.contains(&node.id),
-        own => own.is_none_or(|own| has_name(node, own)),
+    let is_earlier = |node: &&Node| match used.is_empty() {
+        true => named_node(&old.spec).is_none_or(|own| has_name(node, own)),
+        false => used.contains(&node.id),
     };
     // Jobs and global services cannot be stopped, so the user could not avoid the question.
     let is_writing = !used.is_empty() && old.spec.mode.replicated.is_some() && !is_rerun_by_update(old);
@@ -79,16 +79,14 @@ async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -
 
 /// Looks for an empty start in a stack that is new or was removed. Only the files on other nodes show where it may have run.
 async fn find_start_away_from_data(client: &Client, stack: &Stack) -> CommandResult<Option<String>> {
-    let unplaced = ServiceSpec::default();
-    let named = |spec| newly_named_node(&unplaced, spec);
     for service in stack.services.iter().filter(|service| !may_run_anywhere(&service.spec)) {
         let directories = written_directories(&service.spec);
-        let Some(own) = named(&service.spec).filter(|_| !directories.is_empty()) else { continue };
+        let Some(own) = named_node(&service.spec).filter(|_| !directories.is_empty()) else { continue };
         let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
         let Some(to) = nodes.iter().find(|node| has_name(node, own)) else { continue };
         // Several services may use one path, each on its own node.
         let partners = stack.services.iter().filter(|other| share_written_directory(&other.spec, &service.spec));
-        let taken = Vec::from_iter(partners.filter_map(|other| named(&other.spec)));
+        let taken = Vec::from_iter(partners.filter_map(|other| named_node(&other.spec)));
         let is_free = |node: &&Node| node.status.state == "ready" && !taken.iter().any(|name| has_name(node, name));
         for directory in directories {
             for from in nodes.iter().filter(is_free) {
@@ -208,5 +206,14 @@ fn may_run_anywhere(spec: &ServiceSpec) -> bool {
 /// Returns the name or id in a constraint that only `new` has.
 pub(super) fn newly_named_node<'a>(old: &ServiceSpec, new: &'a ServiceSpec) -> Option<&'a str> {
     let mut added = new.task_template.constraints().iter().filter(|it| !old.task_template.constraints().contains(it));
-    Some(added.find(|constraint| names_a_node(constraint))?.split_once("==")?.1.trim())
+    added.find_map(|constraint| node_in(constraint))
+}
+
+/// Returns the name or id in the first constraint that names a node.
+pub(super) fn named_node(spec: &ServiceSpec) -> Option<&str> {
+    spec.task_template.constraints().iter().find_map(|constraint| node_in(constraint))
+}
+
+fn node_in(constraint: &str) -> Option<&str> {
+    constraint.split_once("==").filter(|_| names_a_node(constraint)).map(|(_, node)| node.trim())
 }

@@ -2,7 +2,7 @@
 //! restores the earlier constraints, so without one it would start the earlier version on the new node, without its data.
 
 use super::carry_over::{edit_service, require_no_release_in_progress};
-use super::moved_directories::{has_name, newly_named_node};
+use super::moved_directories::{has_name, named_node, newly_named_node};
 use super::transfers::is_rerun_by_update;
 use crate::cmd::stack::list_objects::{DeployedService, fetch_services_by_name};
 use crate::cmd::stack::server_directories::{fetch_used_nodes, measure_directory};
@@ -11,7 +11,7 @@ use crate::{Client, CommandResult};
 use skep_api_types::node::Node;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
-use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, STAY, names_a_node};
+use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, STAY};
 use skep_rollout::specs::data_protection::data_directories;
 
 pub(in crate::cmd::deploy) async fn keep_way_back(
@@ -21,7 +21,7 @@ pub(in crate::cmd::deploy) async fn keep_way_back(
     flags: &ProjectDeployFlags,
 ) -> CommandResult {
     let mut services = Vec::from_iter(stack.services.iter().map(|service| &*service.spec));
-    services.retain(|spec| is_placed(spec) && data_directories(spec).all().next().is_some());
+    services.retain(|spec| named_node(spec).is_some() && data_directories(spec).all().next().is_some());
     if flags.rollout.diff || services.is_empty() {
         return Ok(());
     }
@@ -45,16 +45,12 @@ pub(in crate::cmd::deploy) async fn keep_way_back(
     Ok(())
 }
 
-fn is_placed(spec: &ServiceSpec) -> bool {
-    spec.task_template.constraints().iter().any(|constraint| names_a_node(constraint))
-}
-
 /// Whether a service has no constraint for its node, and stays there anyway. A standby needs another node, and an
 /// unfinished update needs its previous spec.
 fn can_take_constraint(service: &DeployedService) -> bool {
     let labels = &service.spec.labels;
     service.spec.mode.replicated.is_some()
-        && !is_placed(&service.spec)
+        && named_node(&service.spec).is_none()
         && labels.get(BIND_MOUNTS_LABEL).is_some_and(|value| value == STAY)
         && !labels.contains_key(skep_settings::STANDBY)
         && !is_rerun_by_update(service)
