@@ -137,16 +137,48 @@ pub(crate) fn reason_against_volume_move(store: &Store, task: &Task, to: &Node) 
     let name = &service.spec.name;
     if has_standby(&service.spec) {
         let directory = data_directories(&task.spec).written.pop_first()?;
-        return Some(format!("service {name} also mounts {directory} of its node: {}", how_to_move(&service.spec)));
+        return Some(format!(
+            "service {name} also mounts {directory} of its node: {}",
+            how_to_move(store, &service.spec)
+        ));
     }
     let home = find_home(store, task).filter(|home| home.node != to.id)?;
     let directory = home.directories.all().next()?;
-    Some(format!("service {name} also mounts {directory} of node {}: {}", home.hostname, how_to_move(&service.spec)))
+    Some(format!(
+        "service {name} also mounts {directory} of node {}: {}",
+        home.hostname,
+        how_to_move(store, &service.spec)
+    ))
 }
 
-pub(crate) fn how_to_move(service: &ServiceSpec) -> String {
-    let command = command_to_name_node(service, "node.hostname==NODE");
-    format!("stop the service and copy the directory to another node. Before you start it again, run {command}")
+/// Lists the other services of the stack that mount a directory of `spec`, if one of the two writes there.
+fn find_partners<'a>(store: &'a Store, spec: &'a ServiceSpec) -> impl Iterator<Item = &'a Service> {
+    let directories = data_directories(&spec.task);
+    store.services().map(AsRef::as_ref).filter(move |other: &&Service| {
+        other.spec.name != spec.name
+            && !stack_of(spec).is_empty()
+            && stack_of(&other.spec) == stack_of(spec)
+            && stays_with_bind_mounts(&other.spec)
+            && directories.shared_with(&data_directories(&other.spec.task)).next().is_some()
+    })
+}
+
+/// Services that share a directory must move together, or each would write to its own copy.
+pub(crate) fn how_to_move(store: &Store, service: &ServiceSpec) -> String {
+    let mut specs = vec![service];
+    specs.extend(find_partners(store, service).map(|partner| &partner.spec));
+    let commands =
+        Vec::from_iter(specs.iter().map(|spec| command_to_name_node(spec, "node.hostname==NODE"))).join("; ");
+    if specs.len() == 1 {
+        return format!(
+            "stop the service and copy the directory to another node. Before you start it again, run {commands}"
+        );
+    }
+    let names = Vec::from_iter(specs.iter().map(|spec| spec.name.as_str())).join(", ");
+    format!(
+        "stop all services that use the directory ({names}), and copy it to another node. Before you start any of them \
+         again, run {commands}"
+    )
 }
 
 /// Returns the command that puts `constraint` in the place of those that name a node.
@@ -182,10 +214,17 @@ fn move_warning(store: &Store, spec: &ServiceSpec) -> Option<String> {
         return None;
     }
     let directory = data_directories(&spec.task).written.into_iter().find(|it| home.directories.overlaps(it))?;
+    let runs_there = |partner: &&Service| {
+        store.tasks_of_service(partner.id.as_str()).any(|task| task.is_active() && task.node_id == home.node)
+    };
+    let partner = find_partners(store, spec).find(runs_there);
+    let split = partner.map(|partner| format!(", while {} still uses the original", partner.spec.name));
     Some(format!(
         "the constraints move service {} away from its data in {directory} on node {}, which skep does not copy: it \
-         goes on with what the other node has there",
-        spec.name, home.hostname
+         goes on with what the other node has there{}",
+        spec.name,
+        home.hostname,
+        split.unwrap_or_default()
     ))
 }
 

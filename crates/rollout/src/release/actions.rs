@@ -279,7 +279,7 @@ async fn restore(session: &dyn Session, old: &Lossless<Service>, destination: De
         if destination == Destination::NewNode {
             spec.placement_mut().constraints = present.spec.task_template.constraints().to_vec();
             node = Some(format!(
-                "WARNING: service {} stays on its new node, because the earlier one cannot take it back",
+                "WARNING: service {} stays on its new node, because it could not start with its earlier constraints",
                 spec.name
             ));
         }

@@ -58,13 +58,7 @@ pub(super) fn describe_aftermath(plan: &Plan, sent: &[String], removed: &[String
                 ));
             }
         }
-        if own.is_some_and(|old| is_first_move(&old.spec, &change.spec)) {
-            lines.push(format!(
-                "WARNING: service {name} stays on the node that this release has named, with the directories there. \
-                 If it ran elsewhere before, return to that data with skep service update --constraint-add \
-                 node.hostname==NODE {name}"
-            ));
-        }
+        lines.extend(own.and_then(|old| describe_first_move(&old.spec, &change.spec)));
         lines.extend(own.and_then(|old| describe_writes_on_new_node(&old.spec, &change.spec)));
         if own.is_some_and(|old| is_stopped(&old.spec)) && !is_stopped(&change.spec) {
             lines.push(format!(
@@ -75,15 +69,26 @@ pub(super) fn describe_aftermath(plan: &Plan, sent: &[String], removed: &[String
     lines
 }
 
-/// Whether only `new` names the node of their directories. Going back to `old` then gives no reason to leave that node.
-fn is_first_move(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    let is_pinned = |spec: &ServiceSpec| spec.task_template.constraints().iter().any(|it| names_a_node(it));
-    is_pinned(new) && !is_pinned(old) && share_written_directory(old, new)
+/// If only `new` names the node of their directories, going back to `old` gives no reason to leave that node.
+fn describe_first_move(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
+    let named = constraint_for_node(new)?;
+    let name = &new.name;
+    (constraint_for_node(old).is_none() && share_written_directory(old, new)).then(|| {
+        format!(
+            "WARNING: service {name} stays on the node that this release has named, with the directories there. If it \
+             ran elsewhere before, that node lacks what it has written since. To return there anyway: skep service \
+             update --constraint-rm '{named}' --constraint-add node.hostname==NODE {name}"
+        )
+    })
+}
+
+fn constraint_for_node(spec: &ServiceSpec) -> Option<&String> {
+    spec.task_template.constraints().iter().find(|constraint| names_a_node(constraint))
 }
 
 fn describe_writes_on_new_node(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
     let constraints = new.task_template.constraints();
-    let named = constraints.iter().find(|constraint| names_a_node(constraint))?;
+    let named = constraint_for_node(new)?;
     let directory = data_directories(new).written.pop_first()?;
     returns_to_earlier_node(old.task_template.constraints(), &new.labels, constraints).then(|| {
         format!(
@@ -115,7 +120,7 @@ mod tests {
             let plan = json!({"Changes": [service(&["node.hostname==new"])], "Before": {"db": service(before)}});
             describe_aftermath(&decode_test_json(plan), &["db".to_owned()], &[]).join("\n")
         };
-        assert!(lines(&[]).ends_with("--constraint-add node.hostname==NODE db"));
+        assert!(lines(&[]).ends_with("--constraint-rm 'node.hostname==new' --constraint-add node.hostname==NODE db"));
         assert_eq!(lines(&["node.hostname==old"]), "");
     }
 

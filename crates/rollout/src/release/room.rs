@@ -93,8 +93,7 @@ pub(super) async fn must_keep_constraints(
     old: &ServiceSpec,
 ) -> bool {
     let constraints = present.task_template.constraints();
-    let has_moved = present.labels.get(BIND_MOUNTS_LABEL).is_some_and(|value| value == STAY)
-        && constraints != old.task_template.constraints()
+    let has_moved = has_other_constraints_for_bind_mounts(present, old)
         && constraints.iter().any(|constraint| names_a_node(constraint));
     if !has_moved || refusal_to_restore(session, plan, old).await.is_none() {
         return false;
@@ -244,12 +243,14 @@ fn describe_needs_of(plan: &Plan, changes: &[Change]) -> RoomRequest {
             None => !can_run_beside_old_task(spec) && predecessors.iter().any(|old| is_running(old)),
         };
         let needs_other_room = old.is_none_or(|old| !are_equal(old.spec_in_force(), spec, room_of));
-        if replaces_tasks && wants_tasks(spec) {
+        // A stopped service is tied to the node of its directories too.
+        let may_lose_its_node = old.is_some_and(|old| has_other_constraints_for_bind_mounts(spec, &old.spec));
+        if (replaces_tasks || may_lose_its_node) && wants_tasks(spec) {
             request.services.push(spec.clone());
         } else if needs_other_room {
             request.competing.push(spec.clone());
         }
-        if replaces_tasks || needs_other_room {
+        if replaces_tasks || may_lose_its_node || needs_other_room {
             request.vacating.push(spec.name.clone());
         }
         request.vacating.extend(predecessors.iter().map(|old| old.spec.name.clone()));
@@ -259,6 +260,11 @@ fn describe_needs_of(plan: &Plan, changes: &[Change]) -> RoomRequest {
 
 fn stops_running_tasks(service: &Lossless<Service>, next: &ServiceSpec) -> bool {
     is_running(service) && !starts_first(next) && !are_equal(service.spec_in_force(), next, task_of)
+}
+
+fn has_other_constraints_for_bind_mounts(spec: &ServiceSpec, old: &ServiceSpec) -> bool {
+    spec.labels.get(BIND_MOUNTS_LABEL).is_some_and(|value| value == STAY)
+        && spec.task_template.constraints() != old.task_template.constraints()
 }
 
 fn wants_tasks(spec: &ServiceSpec) -> bool {

@@ -86,6 +86,10 @@ pub(super) fn bind_mounts_through_a_restore(lab: &Lab) -> Result<()> {
     wait::until("the moved service to wait", || project.succeeds("service why shop_db", &advice))?;
     // The slot is empty for a moment when h2 reports that the backup's task has ended.
     wait::until("the doctor's finding", || project.fails("doctor", &["service shop_db", "it has run on h3 since"]))?;
+    // The restored swarm's last task is on h2, whose files must not be taken for the newer ones.
+    project.write("compose.yaml", &compose.replace("==h2", "==h3"))?;
+    let preview = project.succeeds("deploy --diff", &["shop_db"])?;
+    ensure!(!preview.contains("copy and make a new one"), "{preview}");
     project.succeeds(move_db, &[])?;
     for (number, name, expected) in [(1, "wiki", 2), (3, "db", 2), (2, "db", 1)] {
         wait::until(&format!("{expected} starts of {name} on machine {number}"), || {
@@ -213,7 +217,10 @@ pub(super) fn failed_first_move(lab: &Lab) -> Result<()> {
     project.succeeds("exec shop_db.1 cp /etc/hosts /data/rows", &[])?;
     project.succeeds("node update --availability active h2", &[])?;
     project.write("compose.yaml", &compose("node.hostname==h2", "'false'"))?;
-    project.fails("deploy --yes", &["is only on its new node", "The stack runs release 1"])?;
+    project.fails(
+        "deploy --yes",
+        &["would start empty on node h2", "is only on its new node", "The stack runs release 1"],
+    )?;
     expect_node("h1")?;
     let returned = running("ID")?;
     project.write("compose.yaml", &first)?;
@@ -251,10 +258,22 @@ pub(super) fn move_with_a_job(lab: &Lab) -> Result<()> {
     project.succeeds("deploy", &[])?;
     wait::until("the job's file", || shell(lab.node(1), "test -s /var/lib/db/export"))?;
     project.succeeds("service stop shop_db", &[])?;
+    project.write("compose.yaml", &compose("h1").replacen("node.hostname==h1", "node.role==worker", 1))?;
+    project.fails("deploy", &["shop_db would have no node", "on node h1, which its constraints exclude"])?;
     shell(lab.node(2), "mkdir /var/lib/db && echo 1 >/var/lib/db/rows && touch -d 2020-01-01 /var/lib/db/rows")?;
     project.write("compose.yaml", &compose("h2"))?;
     project.fails("deploy", &["while node h1 has newer files"])?;
     shell(lab.node(2), "touch /var/lib/db/rows")?;
     project.succeeds("deploy", &[])?;
-    project.succeeds("exec shop_db.1 ls /data", &["rows"]).map(drop)
+    project.succeeds("exec shop_db.1 ls /data", &["rows"])?;
+
+    // The first node still has its copy, which is outdated now.
+    shell(lab.node(1), "touch -d 2020-01-01 /var/lib/db/*")?;
+    project.write("compose.yaml", &compose("h1"))?;
+    lab.node(2).stop_daemon()?;
+    project.fails("deploy", &["last ran on node h2", "the copy on node h1 may be outdated"])?;
+    lab.node(2).start_daemon()?;
+    project.succeeds("stack rm shop", &[])?;
+    wait::until("the second node", || project.succeeds("deploy --diff", &["while node h2 has newer files"]))?;
+    project.fails("deploy", &["while node h2 has newer files"]).map(drop)
 }

@@ -224,11 +224,12 @@ impl PathPlan {
         let uneven = moved_directories::find_directory_of_some_nodes(client, stack, deployed, flags.prune).await?;
         print_warnings(uneven.as_slice());
         print_warnings(moved_directories::find_partner_left_behind(client, stack, deployed).await?.as_slice());
+        let moved = moved_directories::find_move_away_from_data(client, stack, deployed).await?;
         if flags.yes {
+            print_warnings(moved.map(|problem| format!("WARNING: {problem}")).as_slice());
             return Ok(());
         }
         let replaced = replaced_mounts::find_replaced_mount(client, stack, deployed, &self.to_copy).await?;
-        let moved = moved_directories::find_move_away_from_data(client, stack, deployed).await?;
         for question in replaced.into_iter().chain(moved) {
             // Scripts that were written for 0.4 deploy with the older reading, and give no --yes.
             if self.reading == Reading::Stack && !terminal::can_ask() {

@@ -11,12 +11,15 @@ use skep_api_types::node::Node;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
 use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, are_nested, names_a_node};
+use skep_os::FileSurvey;
 use skep_rollout::specs::data_protection::{has_volumes_anywhere, host_path_of};
 use skep_rollout::specs::overlap::share_written_directory;
 use std::collections::BTreeSet;
 
 /// A copy may get its times from another clock, or from an archive that rounds them.
 const COPY_TIME_TOLERANCE_S: i64 = 2;
+/// The copy may have writes of its own, so nobody is told to overwrite it.
+const REPLACE_COPY: &str = "rename the present copy and make a new one";
 
 /// Describes a service that a new constraint would take from a server's directory with data to an empty one, or to a
 /// copy that lacks its latest writes.
@@ -46,38 +49,44 @@ async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -
         true => named_node(&old.spec).is_none_or(|own| has_name(node, own)),
         false => used.contains(&node.id),
     };
+    // After a restore of the swarm, the last task may be from before a move, and the named node has the newer data.
+    let is_running = old.status.as_ref().is_some_and(|counts| counts.running_tasks > 0);
     // Jobs and global services cannot be stopped, so the user could not avoid the question.
-    let is_writing = !used.is_empty() && old.spec.mode.replicated.is_some() && !is_rerun_by_update(old);
+    let is_writing = is_running && old.spec.mode.replicated.is_some() && !is_rerun_by_update(old);
+    let is_node_known = !used.is_empty() || named_node(&old.spec).is_some();
+    let name = &old.spec.name;
+    let target = &to.description.hostname;
     for directory in directories {
         let Some(copy) = survey_directory(client, &to.id, directory).await? else { continue };
+        // All nodes may share the directory.
+        if copy.bytes > 0 && may_run_anywhere(new) {
+            continue;
+        }
         for from in nodes.iter().filter(is_earlier).filter(|node| node.id != to.id) {
-            let original = survey_directory(client, &from.id, directory).await?;
-            // The earlier node may be down, and that is when people move a service.
-            if copy.bytes == 0 && original.as_ref().map_or(!used.is_empty(), |original| original.bytes > 0) {
-                return Ok(Some(describe_empty_start(&new.name, to, directory, from)));
-            }
-            let Some(original) = original.filter(|it| it.bytes > 0 && !may_run_anywhere(new)) else { continue };
-            let name = &old.spec.name;
             let source = &from.description.hostname;
-            let target = &to.description.hostname;
-            if is_writing {
-                return Ok(Some(format!(
+            let problem = match survey_directory(client, &from.id, directory).await? {
+                None if !is_node_known => None,
+                // The earlier node may be down, and that is when people move a service.
+                None if copy.bytes == 0 => Some(describe_empty_start(&new.name, to, directory, from)),
+                None => Some(format!(
+                    "Service {name} last ran on node {source}, which does not say what it has in {directory}, so the \
+                     copy on node {target} may be outdated. To keep the latest writes, {REPLACE_COPY}."
+                )),
+                Some(original) if is_writing && original.bytes > 0 && copy.bytes > 0 => Some(format!(
                     "Service {name} still runs on node {source}, so the copy of {directory} on node {target} may lack \
-                     its latest writes. To keep those, run skep service stop {name} and copy the directory again."
-                )));
-            }
-            if copy.is_whole && original.modified_s > copy.modified_s.saturating_add(COPY_TIME_TOLERANCE_S) {
-                return Ok(Some(format!(
-                    "Service {name} would go on with {directory} of node {target}, while node {source} has newer files \
-                     there. To keep those, copy the directory first."
-                )));
+                     its latest writes. To keep those, run skep service stop {name}, {REPLACE_COPY}."
+                )),
+                Some(original) => compare_copies(&new.name, directory, (from, &original), (to, &copy)),
+            };
+            if problem.is_some() {
+                return Ok(problem);
             }
         }
     }
     Ok(None)
 }
 
-/// Looks for an empty start in a stack that is new or was removed. Only the files on other nodes show where it may have run.
+/// Checks a stack that is new or was removed. Only the files on other nodes show where it may have run.
 async fn find_start_away_from_data(client: &Client, stack: &Stack) -> CommandResult<Option<String>> {
     for service in stack.services.iter().filter(|service| !may_run_anywhere(&service.spec)) {
         let directories = written_directories(&service.spec);
@@ -89,16 +98,39 @@ async fn find_start_away_from_data(client: &Client, stack: &Stack) -> CommandRes
         let taken = Vec::from_iter(partners.filter_map(|other| named_node(&other.spec)));
         let is_free = |node: &&Node| node.status.state == "ready" && !taken.iter().any(|name| has_name(node, name));
         for directory in directories {
+            let Some(copy) = survey_directory(client, &to.id, directory).await? else { continue };
             for from in nodes.iter().filter(is_free) {
-                if measure_directory(client, &from.id, directory).await?.is_some_and(|bytes| bytes > 0)
-                    && measure_directory(client, &to.id, directory).await? == Some(0)
-                {
-                    return Ok(Some(describe_empty_start(&service.name, to, directory, from)));
+                let Some(original) = survey_directory(client, &from.id, directory).await? else { continue };
+                if let Some(problem) = compare_copies(&service.name, directory, (from, &original), (to, &copy)) {
+                    return Ok(Some(problem));
                 }
             }
         }
     }
     Ok(None)
+}
+
+/// Describes a copy that is empty, or older than the original.
+fn compare_copies(
+    service: &str,
+    directory: &str,
+    (from, original): (&Node, &FileSurvey),
+    (to, copy): (&Node, &FileSurvey),
+) -> Option<String> {
+    if original.bytes == 0 {
+        return None;
+    }
+    if copy.bytes == 0 {
+        return Some(describe_empty_start(service, to, directory, from));
+    }
+    let is_older = copy.is_whole && original.modified_s > copy.modified_s.saturating_add(COPY_TIME_TOLERANCE_S);
+    is_older.then(|| {
+        format!(
+            "Service {service} would go on with {directory} of node {}, while node {} has newer files there. To keep \
+             those, {REPLACE_COPY}.",
+            to.description.hostname, from.description.hostname
+        )
+    })
 }
 
 fn describe_empty_start(service: &str, to: &Node, directory: &str, from: &Node) -> String {

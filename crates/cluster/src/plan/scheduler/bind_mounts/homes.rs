@@ -15,7 +15,7 @@ use skep_model::Timestamp;
 use skep_model::bind_mounts::{
     BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, DataDirectories, directory_of_bind_volume,
 };
-use skep_model::node::Availability;
+use skep_model::node::{Availability, NodeState};
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
 use skep_model::task_bind_mounts::constraints_that_name_a_node;
@@ -156,6 +156,9 @@ pub(in crate::plan) fn explain_bind_mounts(store: &Store, service: &Service) -> 
                  --constraint-add node.hostname=={host} {name}",
                 task.slot_name()
             ));
+        } else if store.node(home.node.as_str()).is_some_and(|node| node.status.state == NodeState::Down) {
+            let (slot, host) = (task.slot_name(), &home.hostname);
+            lines.push(format!("node {host} is down, and has the bind mounts of {slot}, which starts when it returns"));
         }
         if home.node != task.node_id {
             continue;
@@ -179,7 +182,7 @@ pub(in crate::plan) fn explain_bind_mounts(store: &Store, service: &Service) -> 
              {BIND_MOUNTS_LABEL}=anywhere {name}. Once it runs, set that label to stay again"
         ));
     } else if is_held {
-        lines.push(format!("to move a task with bind mounts: {}", how_to_move(&service.spec)));
+        lines.push(format!("to move a task with bind mounts: {}", how_to_move(store, &service.spec)));
         lines.push(format!(
             "if all nodes share its directories, or to start without their data: skep service update --label-add \
              {BIND_MOUNTS_LABEL}=anywhere {name}"
@@ -199,7 +202,10 @@ fn describe_split_directory(store: &Store, service: &Service, home: &BindMountHo
         for other in homes.replicas.values() {
             if let Some(directory) = home.directories.shared_with(&other.directories).next() {
                 let (here, there) = (&home.hostname, &other.hostname);
-                return Some(format!("{directory} on node {here} is not the one that {name} mounts on node {there}"));
+                return Some(format!(
+                    "{directory} on node {here} is not the one that {name} mounts on node {there}. Each may have writes \
+                     that the other lacks, so do not copy one over the other"
+                ));
             }
         }
     }

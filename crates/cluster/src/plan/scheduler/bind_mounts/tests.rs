@@ -196,6 +196,31 @@ fn services_that_share_a_directory_run_together() {
 }
 
 #[test]
+fn the_advice_for_a_move_names_all_services_that_share_the_directory() {
+    let (mut world, web) = cluster_with(app("web", &["/srv/data"]));
+    let worker = world.create_service(app("worker", &["/srv/data"]));
+    world.create_service(app("wiki", &["/srv/wiki"]));
+    world.run_with_volumes_until_idle();
+    world.set_availability("n2", Availability::Drain);
+    let why = world.diagnose_service(&web);
+    assert!(why.contains("directory (web, worker)") && why.contains("node.hostname==NODE worker"), "{why}");
+    let moved = constrained_to_node(app("web", &["/srv/data"]), "n3");
+    let warning = |world: &TestCluster| bind_mount_warning(&world.store, &moved, None).unwrap();
+    assert!(warning(&world).ends_with("while worker still uses the original"));
+    world.scale_service(&worker, 0);
+    assert!(!warning(&world).contains("worker"));
+}
+
+#[test]
+fn a_lost_node_is_named_before_the_ways_to_go_on_without_it() {
+    let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+    world.set_node_state("n2", NodeState::Down);
+    world.run_with_volumes_until_idle();
+    let why = world.diagnose_service(&id);
+    assert!(why.find("node n2 is down").unwrap() < why.find("to move a task").unwrap(), "{why}");
+}
+
+#[test]
 fn a_node_without_the_directory_becomes_nobodys_home() {
     let mut world = TestCluster::with_current_version_nodes(3);
     let ids = ["web", "worker"].map(|name| world.create_service(app(name, &["/srv/media"])));
