@@ -83,7 +83,11 @@ pub(super) async fn execute(session: &dyn Session, plan: &Plan, step: &Step, is_
             let old = earlier_state_of(plan, name)?;
             let destination = choose_destination(session, plan, &old.spec).await?;
             let restored = restore(session, &old, destination).await;
-            restored.map_err(|error| error.context(format!("service {name}")))
+            restored.map_err(|error| error.context(format!("service {name}")))?;
+            match destination {
+                Destination::NewNode => data_moves::bring_partners(session, plan, &old.spec).await,
+                _ => Ok(()),
+            }
         }
         Step::WithdrawJob(name) => withdraw_job(session, plan, name).await,
         Step::RestoreFiles(name) => restore_files(session, &earlier_state_of(plan, name)?).await,
@@ -237,18 +241,25 @@ async fn recreate(session: &dyn Session, plan: &Plan, old: &Lossless<Service>) -
 
 /// Where a rollback takes a service that the release has moved with its bind mounts.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Destination {
+enum Destination<'a> {
     /// The new node if the move has succeeded, and otherwise the earlier one.
     ByOutcome,
     EarlierNode,
     NewNode,
+    /// The new node, with these constraints, because another service that uses its directory stays there.
+    PartnersNode(&'a [String]),
 }
 
 /// Fails if the service runs, and no node could take its earlier spec `old`.
-async fn choose_destination(session: &dyn Session, plan: &Plan, old: &ServiceSpec) -> Result<Destination> {
+async fn choose_destination<'a>(session: &dyn Session, plan: &'a Plan, old: &ServiceSpec) -> Result<Destination<'a>> {
     if let Some(present) = find_with_status(session, plan, &old.name).await? {
         if room::must_keep_constraints(session, plan, &present.spec, old).await {
             return Ok(Destination::NewNode);
+        }
+        if let Some(constraints) = data_moves::new_constraints(plan, old)
+            && data_moves::must_a_partner_stay(session, plan, old).await?
+        {
+            return Ok(Destination::PartnersNode(constraints));
         }
         room::require_room_to_restore(session, plan, &present, old).await?;
     }
@@ -257,7 +268,7 @@ async fn choose_destination(session: &dyn Session, plan: &Plan, old: &ServiceSpe
 }
 
 /// Gives a service the spec that it had in `old`, with its present backups and standby.
-async fn restore(session: &dyn Session, old: &Lossless<Service>, destination: Destination) -> Result {
+async fn restore(session: &dyn Session, old: &Lossless<Service>, destination: Destination<'_>) -> Result {
     session.announce(format!("Rolling back service {}", old.spec.name));
     let mut warnings = [None, None, None];
     let updated = requests::update_service(session, &old.id, |present| {
@@ -283,6 +294,15 @@ async fn restore(session: &dyn Session, old: &Lossless<Service>, destination: De
                 spec.name
             ));
         }
+        let mut follows_partner = returns;
+        if let Destination::PartnersNode(constraints) = destination {
+            spec.placement_mut().constraints = constraints.to_vec();
+            node = Some(format!(
+                "WARNING: service {} stays on the new node, where another service uses its directory",
+                spec.name
+            ));
+            follows_partner = true;
+        }
         warnings = [volumes, keep_present_protection(&mut spec, &present.spec), node];
         let is_restored =
             specs_are_equal(present.spec_json(), &spec.to_json()) && present.pinned_image_id() == old.pinned_image_id();
@@ -292,8 +312,9 @@ async fn restore(session: &dyn Session, old: &Lossless<Service>, destination: De
             specs_are_equal(&present.to_json()["PreviousSpec"], old.spec_json()) && warnings[0].is_none();
         // A rollback would pause when the task of a service that runs once exits. Its updates continue.
         let runs_once = spec.task_template.restart_policy.as_ref().is_some_and(|policy| policy.condition == "none");
-        // The managers' own rollback would keep the new node.
-        let parameter = (!is_restored && has_previous && !runs_once && !returns).then_some(("rollback", "previous"));
+        // The managers' own rollback would choose the node without regard to the other services.
+        let parameter =
+            (!is_restored && has_previous && !runs_once && !follows_partner).then_some(("rollback", "previous"));
         Ok(Some(Update { spec, parameter, registry_auth: None }))
     });
     updated.await?;

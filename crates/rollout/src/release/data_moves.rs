@@ -1,7 +1,7 @@
 //! What the rollback of a failed release does where that release has taken a service to other data.
 
-use super::Plan;
-use crate::requests::find_service;
+use super::{Plan, room};
+use crate::requests::{Update, find_service, update_service};
 use crate::specs::data_protection::{data_directories, find_data_left_behind, keep_present_node, keep_present_volumes};
 use crate::specs::overlap::share_written_directory;
 use crate::{Result, Session};
@@ -27,6 +27,57 @@ pub(super) async fn has_left_a_partner(session: &dyn Session, plan: &Plan, old: 
         }
     }
     Ok(false)
+}
+
+/// Lists the other services that share a directory with `old` and that the release moves, each with its new constraints.
+fn moving_partners<'a>(plan: &'a Plan, old: &ServiceSpec) -> Vec<(&'a ServiceSpec, &'a [String])> {
+    let mut partners = Vec::new();
+    for other in plan.before.values().map(|other| &other.spec) {
+        if other.name != old.name && share_written_directory(old, other) {
+            partners.extend(new_constraints(plan, other).map(|constraints| (other, constraints)));
+        }
+    }
+    partners
+}
+
+/// Returns the constraints with which the release moves `old` to another node.
+pub(super) fn new_constraints<'a>(plan: &'a Plan, old: &ServiceSpec) -> Option<&'a [String]> {
+    let new = &plan.change(&old.name).filter(|change| !change.is_one_shot)?.spec;
+    (constraint_for_node(new)? != constraint_for_node(old).map_or("", String::as_str))
+        .then(|| new.task_template.constraints())
+}
+
+/// Whether a service with which `old` shares a directory cannot return from its new node.
+pub(super) async fn must_a_partner_stay(session: &dyn Session, plan: &Plan, old: &ServiceSpec) -> Result<bool> {
+    for (partner, _) in moving_partners(plan, old) {
+        if let Some(present) = find_service(session, &plan.stack, &partner.name).await?
+            && room::must_keep_constraints(session, plan, &present.spec, partner).await
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Takes the partners of `old` to the node on which it stays, also those that the release has not reached.
+pub(super) async fn bring_partners(session: &dyn Session, plan: &Plan, old: &ServiceSpec) -> Result {
+    for (partner, constraints) in moving_partners(plan, old) {
+        let Some(present) = find_service(session, &plan.stack, &partner.name).await? else { continue };
+        if present.spec.task_template.constraints() == constraints {
+            continue;
+        }
+        let updated = update_service(session, &present.id, |present| {
+            let mut spec = present.editable_spec();
+            spec.placement_mut().constraints = constraints.to_vec();
+            Ok(Some(Update { spec, ..Update::default() }))
+        });
+        updated.await?;
+        session.notify(format!(
+            "WARNING: service {} moves to the new node all the same, because it shares a directory with {}",
+            partner.name, old.name
+        ));
+    }
+    Ok(())
 }
 
 /// Says what the user would not expect of the rollback, in words that also hold if that has failed. `sent` has the

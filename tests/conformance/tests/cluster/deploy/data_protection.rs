@@ -277,3 +277,29 @@ pub(super) fn move_with_a_job(lab: &Lab) -> Result<()> {
     wait::until("the second node", || project.succeeds("deploy --diff", &["while node h2 has newer files"]))?;
     project.fails("deploy", &["while node h2 has newer files"]).map(drop)
 }
+
+/// The release fails before it reaches the worker, and the other service cannot return.
+pub(super) fn failed_move_off_a_drained_node(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = |node: &str, check: &str| {
+        let common = format!(
+            "image: busybox, command: sleep 1000, stop_grace_period: 100ms, volumes: [/var/lib/uploads:/data], \
+             deploy: {{update_config: {{monitor: 1s}}, placement: {{constraints: [node.hostname=={node}]}}}}"
+        );
+        format!(
+            "name: shop\nservices:\n  \
+             web: {{{common}, healthcheck: {{test: [CMD, '{check}'], interval: 500ms, retries: 2}}}}\n  \
+             worker: {{{common}, depends_on: {{web: {{condition: service_healthy}}}}}}\n"
+        )
+    };
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose("h1", "true"))])?;
+    project.succeeds("deploy", &[])?;
+    project.succeeds("node update --availability drain h1", &[])?;
+    project.write("compose.yaml", &compose("h2", "false"))?;
+    project.fails("deploy", &["shop_web stays on its new node", "shop_worker moves to the new node"])?;
+    wait::until("both services on one node", || {
+        let nodes = project.succeeds("stack ps --filter desired-state=running --format {{.Node}} shop", &[])?;
+        ensure!(nodes.split_whitespace().eq(["h2", "h2"]), "{nodes}");
+        Ok(())
+    })
+}

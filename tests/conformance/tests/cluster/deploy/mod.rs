@@ -125,6 +125,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_keeps_services_together_when_their_move_off_a_drained_node_fails",
+        options: || Options::for_test(2),
+        run: |lab| data_protection::failed_move_off_a_drained_node(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_through_another_manager_keeps_a_local_image",
         options: || Options::for_test(2),
         run: |lab| data_protection::local_image_through_another_manager(lab),
