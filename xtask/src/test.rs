@@ -75,8 +75,9 @@ echo 0 >/proc/sys/net/ipv4/ip_forward
 scenarios='the_readme dual_stack course_8_networks open_connections twenty_services_of_ten_tasks
 dead_node_leaves_mesh_and_vip_and_resets_connections link_
 a_storm_leaves_no_difference a_cut_link_and_dead_managers_hurt_nobody_else a_hostile_container_hurts_nobody_else'
+# One cluster keeps both emulated processors busy.
 for scenario in ${5:-$scenarios}; do
-  \"$4\" \"docker_20_10::$scenario\" --skip _0_4 || code=1
+  \"$4\" \"docker_20_10::$scenario\" --test-threads 1 --skip _0_4 || code=1
 done
 exit $code";
 
