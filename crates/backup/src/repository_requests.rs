@@ -252,8 +252,8 @@ fn resolve(control: &ControlApi, reference: &RepositoryReference) -> Result<(Rep
         let plan = backup_plan(&service.spec.labels).map_err(Error::invalid)?;
         let Some((own_password, plan)) = plan.as_ref().and_then(|plan| Some((plan.password_secret()?, plan))) else {
             return Err(Error::invalid(format!(
-                "service {source} has no backup repository: restore a tar without --backup, give the directory or URL \
-                 of a repository, or set --backup-password-secret for future backups"
+                "service {source} has no backup repository: restore a tar with skep volume restore VOLUME FILE, give \
+                 the directory or URL of a repository, or set --backup-password-secret for future backups"
             )));
         };
         let password_secret = if password_secret.is_empty() { own_password } else { password_secret };
