@@ -59,6 +59,7 @@ pub(in crate::cmd) async fn wait_until_converged(
     let mut timeout = ProgressTimeout::new(flags.timeout.progress_timeout);
     let mut stable_since: Option<Instant> = None;
     let mut was_updating = false;
+    let mut has_wanted_tasks = false;
     let mut awaited_image: Option<String> = None;
     loop {
         let snapshot = fetch_snapshot(client, id).await?;
@@ -73,8 +74,17 @@ pub(in crate::cmd) async fn wait_until_converged(
         if let Some(message) = &progress.ended {
             return Err(report_failure(client, &snapshot, &format!("service {name}: {message}")).await.into());
         }
+        let is_stopped = progress.wanted == 0 && service.spec.labels.contains_key(STOPPED_REPLICAS);
+        if is_stopped && has_wanted_tasks {
+            return Err(anyhow!(
+                "service {name} does not run, because another command or a rollback has stopped it: to start it, run \
+                 skep service start {name}"
+            )
+            .into());
+        }
+        has_wanted_tasks |= progress.wanted > 0;
         // No task of a stopped service depends on the image for which its update may wait.
-        if progress.updating && progress.wanted == 0 && service.spec.labels.contains_key(STOPPED_REPLICAS) {
+        if progress.updating && is_stopped {
             return Ok(wait_until_exited(client, &snapshot).await?);
         }
         if was_updating && service.update_state().starts_with("rollback") {

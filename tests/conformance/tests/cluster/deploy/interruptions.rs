@@ -43,6 +43,21 @@ pub(super) const STEPS: [(&str, &str); 12] = [
     ("bad", "Rolling back service shop_worker"),
 ];
 
+pub(super) fn stop_during_a_wait(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let skep = own(lab.node(1));
+    skep.ok(&["service", "create", "-d", "--name", "web", "--constraint", "node.hostname==none", "busybox"])?;
+    let mut waiting =
+        skep.command(&["service", "wait", "web"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let mut progress = BufReader::new(waiting.stdout.take().context("the output of service wait")?).lines();
+    progress.next().context("service wait has printed no progress")??;
+    skep.ok(&["service", "stop", "web"])?;
+    let output = waiting.wait_with_output()?;
+    let printed = String::from_utf8_lossy(&output.stderr);
+    ensure!(!output.status.success() && printed.contains("has stopped it"), "{}: {printed}", output.status);
+    Ok(())
+}
+
 pub(super) fn kills(lab: &Lab, steps: &[(&str, &str)]) -> Result<()> {
     let project = deployed_project(lab)?;
     let mut running = "first".to_owned();

@@ -83,6 +83,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "a_wait_for_a_service_fails_when_it_is_stopped",
+        options: || Options::for_test(1),
+        run: |lab| interruptions::stop_during_a_wait(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_neither_repeats_nor_stops_a_withdrawn_migration",
         options: || Options::for_test(1),
         run: |lab| interruptions::migrations_of_withdrawn_releases(lab),
