@@ -54,8 +54,8 @@ pub(crate) async fn list_backups(
     backups.dedup();
     warnings.dedup();
     warnings.extend(failures.into_iter().map(|error| error.message));
-    let expected = service.as_ref().and_then(|service| last_backup_in_bucket(service, &access.location));
-    warnings.extend(expected.and_then(|at| describe_unlisted_backup(at, &backups)));
+    let expected = service.as_ref().and_then(|service| find_last_backup(control, service, &access.location));
+    warnings.extend(expected.and_then(|last| last.describe_if_unlisted(&backups)));
     if let Some(service) = service.filter(|_| reference.node.is_empty()) {
         let others = other_nodes_with_backups(control, &service, &access, &nodes);
         let newest_at = backups.last().map(|newest| newest.time);
@@ -72,18 +72,39 @@ pub(crate) async fn list_backups(
     Ok(BackupListing { backups, warnings, is_complete })
 }
 
-/// Returns when the service was last backed up, if `location` is the bucket that got that backup.
-fn last_backup_in_bucket(service: &Service, location: &str) -> Option<Timestamp> {
-    let status = service.backup.as_ref().filter(|status| status.succeeded_at.is_set())?;
-    status.destinations.as_ref()?.id_at(location, &NodeId::default()).map(|_| status.succeeded_at)
+/// A service's last backup, which a listing may lack. `latest` would then be an older backup.
+struct LastBackup {
+    at: Timestamp,
+    /// The nodes with a directory of its backups that are down or removed. Empty for a bucket, which may list a new
+    /// object only after a while.
+    absent_nodes: Vec<String>,
 }
 
-/// Some buckets list a new object only after a while. `latest` would then be an older backup.
-fn describe_unlisted_backup(at: Timestamp, listed: &[Backup]) -> Option<String> {
-    let is_listed = listed.iter().any(|backup| backup.time.as_secs() >= at.as_secs());
-    let time = at.to_chrono().format("%F %T UTC");
-    (!is_listed)
-        .then(|| format!("the bucket does not list the backup of {time}, which was removed or may appear later"))
+/// Returns `None` if every place at `location` that has got a backup of the service can be listed completely.
+fn find_last_backup(control: &ControlApi, service: &Service, location: &str) -> Option<LastBackup> {
+    let at = Some(service.backup.as_ref()?.succeeded_at).filter(|at| at.is_set())?;
+    let mut places = destinations_of_service(control, service).places;
+    places.retain(|place| place.location == location);
+    let is_bucket = places.iter().any(|place| place.node.is_empty());
+    places.retain(|place| {
+        let is_up = control.node(place.node.as_str()).is_ok_and(|node| node.status.state == NodeState::Ready);
+        !place.node.is_empty() && !is_up
+    });
+    let absent_nodes = Vec::from_iter(places.into_iter().map(|place| place.hostname));
+    (is_bucket || !absent_nodes.is_empty()).then_some(LastBackup { at, absent_nodes })
+}
+
+impl LastBackup {
+    fn describe_if_unlisted(&self, listed: &[Backup]) -> Option<String> {
+        if listed.iter().any(|backup| backup.time.as_secs() >= self.at.as_secs()) {
+            return None;
+        }
+        let time = self.at.to_chrono().format("%F %T UTC");
+        Some(match self.absent_nodes.join(" or ").as_str() {
+            "" => format!("the bucket does not list the backup of {time}, which was removed or may appear later"),
+            hosts => format!("the last backup, of {time}, may be on node {hosts}, which is down or removed"),
+        })
+    }
 }
 
 /// Lists the nodes besides `listed` in whose directory a move may have left backups of the service.
@@ -98,7 +119,6 @@ fn other_nodes_with_backups(
         if place.location != access.location || place.node.is_empty() || listed.contains(&place.node) {
             continue;
         }
-        // A node that is gone must not hold up the restore after its loss.
         let Ok(node) = control.node(place.node.as_str()) else { continue };
         if node.status.state == NodeState::Ready {
             found.push(node);
@@ -211,7 +231,7 @@ async fn ensure_no_newer_backup(
 ) -> Result<()> {
     let others = other_nodes_with_backups(control, service, access, &[node.id.clone()].into());
     let expected =
-        last_backup_in_bucket(service, &access.location).filter(|_| matches!(selector, BackupSelector::Latest));
+        find_last_backup(control, service, &access.location).filter(|_| matches!(selector, BackupSelector::Latest));
     if (others.is_empty() && expected.is_none()) || matches!(selector, BackupSelector::IdPrefix(_)) {
         return Ok(());
     }
@@ -221,12 +241,12 @@ async fn ensure_no_newer_backup(
     let Ok(chosen) = list.select(selector, &request.source_volume, &request.replica) else { return Ok(()) };
     let is_newer = |other: &Backup| is_better_choice(other, chosen, &request.source_volume, selector);
     let mut newer = describe_newer_backups(control, access, &others, is_newer).await;
-    newer.extend(expected.and_then(|at| describe_unlisted_backup(at, &list.backups)));
+    newer.extend(expected.and_then(|last| last.describe_if_unlisted(&list.backups)));
     if newer.is_empty() {
         return Ok(());
     }
     Err(Error::conflict(format!(
-        "{}; for the older one on node {}, give --backup {:.8}",
+        "{}; for the older one on node {}, give its ID {:.8}",
         newer.join("; "),
         node.description.hostname,
         chosen.id

@@ -58,8 +58,8 @@ async fn warn_of_displaced_tasks(client: &Client, node: &Node, role: &str) {
             continue;
         }
         eprintln!(
-            "WARNING: service {} has the constraint {constraint}, so its tasks leave {}. Check that another node takes \
-             them: skep service ps {0}",
+            "WARNING: service {} has the constraint {constraint}, so its tasks leave {}. One whose data no other node can \
+             take keeps running, but does not start again if it ends. Check that with skep service why {0}",
             service.spec.name, node.description.hostname
         );
     }

@@ -228,13 +228,14 @@ pub(super) fn on_a_removed_node(lab: &Lab) -> Result<()> {
     start_movable_service(lab)?;
     let manager = lab.node(1);
     let skep = own(manager);
-    for command in ["volume move data h2", "service backup db", "volume move data h1"] {
+    for command in ["service backup db", "volume move data h2", "service backup db", "volume move data h1"] {
         run(&skep, command)?;
         settled(manager, "db", 1)?;
     }
     run(&skep, "node rm --force h2")?;
     becomes("on removed node h2", || run(&skep, "volume ls --swarm"))?;
     becomes("its last backup is on node h2", || run(&skep, "alert ls"))?;
+    refused(&skep, "service restore db latest", "may be on node h2, which is down or removed")?;
     run(&skep, "service backup db")?;
     let listed = run(&skep, "volume ls --swarm")?;
     ensure!(listed.contains("ago") && !listed.contains("removed node"), "{listed}");

@@ -26,8 +26,8 @@ pub(super) fn find_mistake_in_update(old: &ServiceSpec, new: &ServiceSpec) -> Op
     let volume = volumes.find(|volume| !volume.contains("{{"))?;
     Some(format!(
         "service {name} cannot get more replicas, because it writes to volume {volume}: they would write to it at \
-         once, or start with an empty one on other nodes. If they can share it, give it the label skep.volumes=shared, or scale it \
-         with skep service scale first"
+         once, or start with an empty one on other nodes. If they can share it, give it the label \
+         skep.volumes=shared. If each replica is meant to have its own data, run skep service scale first"
     ))
 }
 
