@@ -275,7 +275,13 @@ pub(super) fn move_with_a_job(lab: &Lab) -> Result<()> {
     lab.node(2).start_daemon()?;
     project.succeeds("stack rm shop", &[])?;
     wait::until("the second node", || project.succeeds("deploy --diff", &["while node h2 has newer files"]))?;
-    project.fails("deploy", &["while node h2 has newer files"]).map(drop)
+    project.fails("deploy", &["while node h2 has newer files"])?;
+
+    project.write("compose.yaml", &compose("h2"))?;
+    project.succeeds("deploy", &[])?;
+    project.succeeds("node rm --force h2", &[])?;
+    project.write("compose.yaml", &compose("h1"))?;
+    project.fails("deploy", &["belongs to node h2, which is not in the swarm"]).map(drop)
 }
 
 /// The release fails before it reaches the worker, and the other service cannot return.

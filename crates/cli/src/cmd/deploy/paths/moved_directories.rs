@@ -43,8 +43,18 @@ async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -
     let Some(named) = newly_named_node(&old.spec, new).filter(|_| !directories.is_empty()) else { return Ok(None) };
     let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
     let Some(to) = nodes.iter().find(|node| has_name(node, named)) else { return Ok(None) };
-    let used = fetch_used_nodes(client, old).await?;
-    // Only a constraint tells the node of a stopped service. Without one, any node with files counts.
+    let mut used = fetch_used_nodes(client, old).await?;
+    used.retain(|id| nodes.iter().any(|node| node.id == *id));
+    let removed = named_node(&old.spec).filter(|own| used.is_empty() && !nodes.iter().any(|node| has_name(node, own)));
+    if let Some((source, directory)) = removed.zip(directories.first()).filter(|_| !may_run_anywhere(new)) {
+        return Ok(Some(format!(
+            "Service {} belongs to node {source}, which is not in the swarm, so {directory} of node {} may be empty or \
+             outdated. If that machine still has the data, copy it first.",
+            old.spec.name, to.description.hostname
+        )));
+    }
+    // Only a constraint tells the node of a service that is stopped, or whose node has joined again under a new id.
+    // Without one, any node with files counts.
     let is_earlier = |node: &&Node| match used.is_empty() {
         true => named_node(&old.spec).is_none_or(|own| has_name(node, own)),
         false => used.contains(&node.id),
