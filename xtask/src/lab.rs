@@ -142,6 +142,7 @@ fn show(lab: &Lab) -> Result<()> {
         skep_lab::SWITCH_SUFFIX,
         first.address()
     );
+    println!("    # The machines' addresses exist only in that namespace. Run skep access and its keys there too.");
     println!("    ip -n {name}{} link set p2 down     # pull the cable of the second machine", skep_lab::SWITCH_SUFFIX);
     println!("    cargo xtask lab down                # remove every trace");
     Ok(())
