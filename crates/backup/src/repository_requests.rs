@@ -320,8 +320,9 @@ mod tests {
     #[test]
     fn a_listing_must_have_the_last_backup_that_was_written() {
         let backups = [backup("db.1", "data", 2), backup("db.1", "data", 4)];
-        assert!(describe_unlisted_backup(backups[1].time, &backups[..1]).is_some());
-        assert_eq!(describe_unlisted_backup(backups[1].time, &backups), None);
-        assert_eq!(describe_unlisted_backup(backups[0].time, &backups[1..]), None, "it may have expired since");
+        let last = |at| LastBackup { at, absent_nodes: Vec::new() };
+        assert!(last(backups[1].time).describe_if_unlisted(&backups[..1]).is_some());
+        assert_eq!(last(backups[1].time).describe_if_unlisted(&backups), None);
+        assert_eq!(last(backups[0].time).describe_if_unlisted(&backups[1..]), None, "it may have expired since");
     }
 }
