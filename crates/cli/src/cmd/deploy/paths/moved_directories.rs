@@ -49,7 +49,7 @@ async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -
     if let Some((source, directory)) = removed.zip(directories.first()).filter(|_| !may_run_anywhere(new)) {
         return Ok(Some(format!(
             "Service {} belongs to node {source}, which is not in the swarm, so {directory} of node {} may be empty or \
-             outdated. If that machine still has the data, copy it first.",
+             outdated. If that machine still has the data, {REPLACE_COPY}.",
             old.spec.name, to.description.hostname
         )));
     }
