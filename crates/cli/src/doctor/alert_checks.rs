@@ -1,4 +1,4 @@
-//! The checks of `skep doctor` for backups and notifications, which fail unnoticed. Does no I/O.
+//! The checks of `skep doctor` for problems that go unnoticed while services run, as with backups and notifications. Does no I/O.
 
 use super::finding::{Finding, Severity};
 use skep_api_types::alert::{Alert, AlertSettings};
@@ -13,6 +13,10 @@ pub(super) fn run_alert_checks(alerts: &[Alert], settings: &AlertSettings) -> Ve
     for alert in alerts.iter().filter(|alert| alert.kind == "stale-directory") {
         let cost = "it waits, or lacks what it has written on another node";
         found.push(Finding::failed(Severity::Problem, &alert.subject, &alert.cause, cost, &alert.command));
+    }
+    for alert in alerts.iter().filter(|alert| alert.kind == "cannot-restart") {
+        let cost = "it stays down after its next crash, or a reboot of the node";
+        found.push(Finding::failed(Severity::Warning, &alert.subject, &alert.cause, cost, &alert.command));
     }
     for (subject, error) in [("webhook", &settings.webhook_error), ("heartbeat", &settings.heartbeat_error)] {
         if !error.is_empty() {

@@ -33,6 +33,7 @@ pub enum AlertKind {
     DeployFailed,
     CrashLoop,
     BelowReplicas,
+    CannotRestart,
     JobFailed,
     JobStuck,
     RouteFailing,
@@ -60,6 +61,7 @@ impl AlertKind {
             Self::DeployFailed => "deploy-failed",
             Self::CrashLoop => "crash-loop",
             Self::BelowReplicas => "below-replicas",
+            Self::CannotRestart => "cannot-restart",
             Self::JobFailed => "job-failed",
             Self::JobStuck => "job-stuck",
             Self::RouteFailing => "route-failing",
@@ -88,6 +90,7 @@ impl AlertKind {
             Self::DeployFailed
                 | Self::CrashLoop
                 | Self::BelowReplicas
+                | Self::CannotRestart
                 | Self::JobFailed
                 | Self::JobStuck
                 | Self::RouteFailing
@@ -209,6 +212,7 @@ pub fn observe(store: &Store, now: Timestamp) -> Observation {
             found.subjects.insert(subject, stack.to_owned());
         }
         volumes::observe_bind_mounts(store, service, &mut found);
+        volumes::observe_excluded_data(store, service, &mut found);
         volumes::observe_backups(store, service, now, &mut found);
         volumes::observe_drill(store, service, &mut found);
     }

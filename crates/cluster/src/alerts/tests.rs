@@ -6,6 +6,8 @@ use crate::store_command::{Object, Write};
 use crate::testing::{TestCluster, replicated_spec};
 use crate::volume_test_helpers::{constrained_to_node, spec_with_label, spec_with_volumes};
 use skep_model::alerts::RouteOutage;
+use skep_model::bind_mounts::BIND_MOUNTS_LABEL;
+use skep_model::container::MountKind;
 use skep_model::id::NodeId;
 use skep_model::job_schedule::BackupStatus;
 use skep_model::node::{Availability, ManagerStatus, Node, NodeState, Role, TunnelProblem};
@@ -61,6 +63,68 @@ fn a_lost_node_and_the_service_that_needs_it_are_problems_until_it_is_drained() 
     assert!(cause.starts_with("0 of 1 serve; ") && cause.contains("n2"), "{cause}");
     world.set_availability("n2", Availability::Drain);
     assert_eq!(keys(&world), ["below-replicas/service bound"]);
+}
+
+#[test]
+fn a_database_that_its_node_would_not_start_again_is_a_problem_until_its_data_moves() {
+    let mut world = TestCluster::with_current_version_nodes(2);
+    let label = |world: &mut TestCluster, node: &str, disk: &str| {
+        world.edit_node_spec(node, |spec| drop(spec.labels.insert("disk".into(), disk.into())));
+        world.run_with_volumes_until_idle();
+    };
+    label(&mut world, "n1", "ssd");
+    let mut spec = spec_with_volumes("db", 1, &["data"]);
+    spec.task.placement.constraints = vec!["node.labels.disk==ssd".into()];
+    let id = world.create_service(spec);
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n1"]);
+    assert_eq!(keys(&world), [""; 0]);
+
+    label(&mut world, "n1", "hdd");
+    assert_eq!(keys(&world), ["cannot-restart/service db"]);
+    let cause = &observe(&world.store, world.now).alerts["cannot-restart/service db"].cause;
+    assert!(cause.starts_with("db.1 has its data on node n1"), "{cause}");
+    label(&mut world, "n2", "ssd");
+    assert_eq!(world.store.node("n1").unwrap().moves.len(), 1);
+    assert_eq!(keys(&world), [""; 0]);
+}
+
+#[test]
+fn a_database_is_reported_exactly_if_a_crash_would_leave_it_down() {
+    let mut outcomes = Vec::new();
+    for (has_volume, is_constrained_later, is_relabelled) in cases_of_three_flags() {
+        let mut world = TestCluster::with_current_version_nodes(2);
+        world.edit_node_spec("n1", |spec| drop(spec.labels.insert("disk".into(), "ssd".into())));
+        let mut spec = spec_with_label(spec_with_volumes("db", 1, &["data"]), BIND_MOUNTS_LABEL, "stay");
+        if !has_volume {
+            spec.task.container.mounts[0].kind = MountKind::Bind;
+            spec.task.container.mounts[0].source = "/srv/data".into();
+        }
+        let first = if is_constrained_later { "node.hostname!=n2" } else { "node.labels.disk==ssd" };
+        spec.task.placement.constraints = vec![first.into()];
+        let id = world.create_service(spec);
+        assert_eq!(world.run_and_get_slot_nodes(&id), ["n1"]);
+        let wanted = if is_relabelled { "node.labels.disk==ssd" } else { "node.labels.disk==nvme" };
+        world.update_service(&id, |spec| spec.task.placement.constraints = vec![wanted.into()]);
+        world.run_with_volumes_until_idle();
+        if is_relabelled {
+            world.edit_node_spec("n1", |spec| spec.labels.clear());
+            world.run_with_volumes_until_idle();
+        }
+
+        let is_reported = keys(&world).contains(&"cannot-restart/service db".to_owned());
+        let task = world.running_tasks(&id).remove(0);
+        world.report_task_state(&task, TaskState::Failed);
+        pass(&mut world, 60);
+        world.run_with_volumes_until_idle();
+        let case = (has_volume, is_constrained_later, is_relabelled);
+        assert_eq!(is_reported, world.running_tasks(&id).is_empty(), "{case:?}");
+        outcomes.push(is_reported);
+    }
+    assert!(outcomes.contains(&true) && outcomes.contains(&false));
+}
+
+fn cases_of_three_flags() -> impl Iterator<Item = (bool, bool, bool)> {
+    (0..8).map(|bits| (bits & 1 != 0, bits & 2 != 0, bits & 4 != 0))
 }
 
 #[test]

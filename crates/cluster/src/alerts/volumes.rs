@@ -4,7 +4,7 @@ use super::services::subject;
 use super::{Alert, AlertKind, Observation, format_time};
 use crate::backups::volume_plan::{CHECK_TOPIC, DESTINATION_TOPIC, FAILURE_TOPIC};
 use crate::labels::service::parse_backup_plan;
-use crate::plan::{find_stale_directory, standby_node_problem};
+use crate::plan::{find_stale_directory, is_held_on_excluded_node, standby_node_problem};
 use crate::standbys::{
     failover_copy, format_seconds, is_primary_lost, slow_interval_risk, standby_policy, standby_records,
 };
@@ -26,6 +26,8 @@ const MISSED_UPDATES_MAX: u32 = 3;
 const LAG_MARGIN: Duration = Duration::from_secs(60);
 const STANDBY_PROBLEM_DELAY: Duration = Duration::from_secs(300);
 const SLOW_STANDBY_DELAY: Duration = Duration::from_secs(60);
+/// Long enough to relabel several nodes, or for a move to begin.
+const EXCLUDED_DATA_DELAY: Duration = Duration::from_secs(60);
 const FAILOVER_LISTED_FOR: Duration = Duration::from_secs(24 * 3600);
 
 pub(super) fn observe_backups(store: &Store, service: &Service, now: Timestamp, found: &mut Observation) {
@@ -67,6 +69,21 @@ pub(super) fn observe_bind_mounts(store: &Store, service: &Service, found: &mut 
     let command = format!("skep service why {}", service.spec.name);
     let alert = Alert::new(AlertKind::StaleDirectory, subject(service), "may have stale data", cause, command);
     found.add(Alert { delay: RETRY_DELAY, ..alert });
+}
+
+/// Such a service looks healthy until its next crash or reboot, which may be months after the change that caused this.
+pub(super) fn observe_excluded_data(store: &Store, service: &Service, found: &mut Observation) {
+    let mut tasks = store.tasks_of_service(service.id.as_str());
+    let Some(task) = tasks.find(|task| is_held_on_excluded_node(store, service, task)) else { return };
+    let Some(node) = store.node(task.node_id.as_str()) else { return };
+    let cause = format!(
+        "{} has its data on node {}, which no longer meets its constraints: change those, or the node's role or labels",
+        task.slot_name(),
+        node.description.hostname
+    );
+    let command = format!("skep service why {}", service.spec.name);
+    let alert = Alert::new(AlertKind::CannotRestart, subject(service), "could not start again", cause, command);
+    found.add(Alert { delay: EXCLUDED_DATA_DELAY, ..alert });
 }
 
 pub(super) fn observe_standbys(store: &Store, now: Timestamp, found: &mut Observation) {

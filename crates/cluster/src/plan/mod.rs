@@ -35,6 +35,7 @@ pub use diagnosis::volume_reuse::volume_reuse_warnings;
 pub(crate) use networks::key_rotation::supports_encryption;
 pub(crate) use networks::predefined::{PREDEFINED, build_predefined_network};
 pub(crate) use node_suitability::find_services_without_room;
+pub(crate) use nodes::eviction::is_held_on_excluded_node;
 pub(crate) use scheduler::bind_mounts::find_stale_directory;
 pub use scheduler::rebalance::{RebalancePlan, TaskMove, plan_rebalance};
 pub use scheduler::release_room::require_nodes_for_release;

@@ -7,12 +7,15 @@ use crate::plan::tasks::slots::{
     SlotKey, SlotRestartDecision, create_start_first_replacement, create_task_in_slot, evaluate_restart_policy,
     is_returning, is_task_up_to_date, placement_allows_node, slot_key_of_task, task_age_sort_key,
 };
-use crate::plan::volumes::{VolumeMoveRequestOutcome, move_volumes_for_constraints, uses_superseded_volume_copy};
+use crate::plan::volumes::{
+    VolumeMoveRequestOutcome, move_volumes_for_constraints, uses_superseded_volume_copy, volumes_on_excluded_node,
+};
 use crate::store::Store;
 use crate::volumes;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{Service, ServiceMode, TaskResources, UpdateOrder};
 use skep_model::task::{AssignedGenericResource, Task, TaskState};
+use skep_model::volume::VolumeMovePhase;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,14 +93,30 @@ fn should_defer_eviction(draft: &mut DraftPlan<'_>, task: &Task, reason: Evictio
                     });
                     true
                 }
-                None => {
-                    let home = crate::bind_mounts::find_excluded_home(&draft.store, &service, task);
-                    task.status.state == TaskState::Running && home.is_some_and(|home| home.node == task.node_id)
-                }
+                None => task.status.state == TaskState::Running && is_at_excluded_home(&draft.store, &service, task),
             }
         }
         _ => false,
     }
+}
+
+fn is_at_excluded_home(store: &Store, service: &Service, task: &Task) -> bool {
+    crate::bind_mounts::find_excluded_home(store, service, task).is_some_and(|home| home.node == task.node_id)
+}
+
+/// Whether a task runs against its constraints only because its data is not leaving the node. It would get no successor.
+pub(crate) fn is_held_on_excluded_node(store: &Store, service: &Service, task: &Task) -> bool {
+    let Some(node) = store.node(task.node_id.as_str()) else { return false };
+    if !task.is_active() || task.status.state != TaskState::Running {
+        return false;
+    }
+    let held = volumes_on_excluded_node(store, service, task);
+    if held.is_empty() {
+        return is_at_excluded_home(store, service, task);
+    }
+    // While an update waits for the volumes, the task's own spec is started again.
+    !placement_allows_node(store, task, node)
+        && volumes::find_volume_move(node, &held).is_none_or(|moving| moving.phase == VolumeMovePhase::Failed)
 }
 
 fn eviction_reason(store: &Store, node: &Node, task: &Task, overfull: &BTreeSet<String>) -> Option<EvictionReason> {

@@ -1,3 +1,4 @@
+use crate::alerts::observe;
 use crate::bind_mounts::bind_mount_warning;
 use crate::plan::plan_rebalance;
 use crate::rollback::spec_to_restore;
@@ -176,8 +177,11 @@ fn a_task_keeps_running_when_its_node_loses_a_required_label() {
         assert_eq!(world.running_tasks(&id), before);
         let why = world.diagnose_service(&id);
         assert!(why.contains("db.1 stays with its bind mounts on node n2"), "{why}");
+        let alerts = |world: &TestCluster| Vec::from_iter(observe(&world.store, world.now).alerts.into_keys());
+        assert_eq!(alerts(&world), ["cannot-restart/service db"]);
         world.update_service(&id, |spec| spec.task.placement.constraints = vec!["node.hostname==n3".into()]);
         assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
+        assert_eq!(alerts(&world), [""; 0]);
     }
 }
 
