@@ -54,13 +54,15 @@ pub(crate) async fn list_backups(
     backups.dedup();
     warnings.dedup();
     warnings.extend(failures.into_iter().map(|error| error.message));
-    let expected = service.as_ref().and_then(|service| find_last_backup(control, service, &access.location));
-    warnings.extend(expected.and_then(|last| last.describe_if_unlisted(&backups)));
-    if let Some(service) = service.filter(|_| reference.node.is_empty()) {
-        let others = other_nodes_with_backups(control, &service, &access, &nodes);
+    if let Some(service) = service {
+        let mut others = other_nodes_with_backups(control, &service, &access, &nodes);
+        others.retain(|_| reference.node.is_empty());
         let newest_at = backups.last().map(|newest| newest.time);
         let is_newer = |backup: &Backup| Some(backup.time) > newest_at;
-        warnings.extend(Box::pin(describe_newer_backups(control, &access, &others, is_newer)).await);
+        let elsewhere = Box::pin(search_other_nodes(control, &access, &others, is_newer)).await;
+        let last = find_last_backup(control, &service, &access.location, &elsewhere.failed_nodes);
+        warnings.extend(last.and_then(|last| last.describe_if_unlisted(&backups)));
+        warnings.extend(elsewhere.newer_backups);
     }
     let is_complete = warnings.is_empty();
     let own = own_swarm_tag(control)?;
@@ -75,26 +77,42 @@ pub(crate) async fn list_backups(
 /// A service's last backup, which a listing may lack. `latest` would then be an older backup.
 struct LastBackup {
     at: Timestamp,
-    /// The nodes with a directory of its backups that are down or removed. Empty for a bucket, which may list a new
-    /// object only after a while.
+    /// The nodes with a directory of its backups that are down, removed or unreadable. Empty for a bucket, which may
+    /// list a new object only after a while.
     absent_nodes: Vec<String>,
 }
 
 /// Returns `None` if every place at `location` that has got a backup of the service can be listed completely.
-fn find_last_backup(control: &ControlApi, service: &Service, location: &str) -> Option<LastBackup> {
+fn find_last_backup(
+    control: &ControlApi,
+    service: &Service,
+    location: &str,
+    failed_nodes: &BTreeSet<NodeId>,
+) -> Option<LastBackup> {
     let at = Some(service.backup.as_ref()?.succeeded_at).filter(|at| at.is_set())?;
     let mut places = destinations_of_service(control, service).places;
     places.retain(|place| place.location == location);
     let is_bucket = places.iter().any(|place| place.node.is_empty());
     places.retain(|place| {
         let is_up = control.node(place.node.as_str()).is_ok_and(|node| node.status.state == NodeState::Ready);
-        !place.node.is_empty() && !is_up
+        !place.node.is_empty() && (!is_up || failed_nodes.contains(&place.node))
     });
     let absent_nodes = Vec::from_iter(places.into_iter().map(|place| place.hostname));
     (is_bucket || !absent_nodes.is_empty()).then_some(LastBackup { at, absent_nodes })
 }
 
 impl LastBackup {
+    /// Whether `selector` may mean a backup that `listed` lacks, if it lacks the last one.
+    fn may_affect(&self, selector: &BackupSelector, listed: &[Backup]) -> bool {
+        match selector {
+            BackupSelector::Latest => true,
+            BackupSelector::NotAfter(second) if self.absent_nodes.is_empty() => self.at.as_secs() <= *second,
+            // An absent node may have any number of backups from after the listed ones.
+            BackupSelector::NotAfter(second) => listed.iter().all(|backup| backup.time.as_secs() < *second),
+            BackupSelector::IdPrefix(_) => false,
+        }
+    }
+
     fn describe_if_unlisted(&self, listed: &[Backup]) -> Option<String> {
         if listed.iter().any(|backup| backup.time.as_secs() >= self.at.as_secs()) {
             return None;
@@ -102,7 +120,9 @@ impl LastBackup {
         let time = self.at.to_chrono().format("%F %T UTC");
         Some(match self.absent_nodes.join(" or ").as_str() {
             "" => format!("the bucket does not list the backup of {time}, which was removed or may appear later"),
-            hosts => format!("the last backup, of {time}, may be on node {hosts}, which is down or removed"),
+            hosts => {
+                format!("the last backup, of {time}, may be on node {hosts}, which is down, removed or unreadable")
+            }
         })
     }
 }
@@ -127,22 +147,34 @@ fn other_nodes_with_backups(
     found
 }
 
-/// Returns a message for each of `nodes` that has a backup for which `is_newer` holds.
-async fn describe_newer_backups(
+#[derive(Default)]
+struct OtherNodes {
+    /// A message for each node that has a newer backup.
+    newer_backups: Vec<String>,
+    /// The nodes that could not list their backups.
+    failed_nodes: BTreeSet<NodeId>,
+}
+
+async fn search_other_nodes(
     control: &ControlApi,
     access: &RepositoryAccess,
     nodes: &[Arc<Node>],
     is_newer: impl Fn(&Backup) -> bool,
-) -> Vec<String> {
-    let mut found = Vec::new();
+) -> OtherNodes {
+    let mut found = OtherNodes::default();
     for node in nodes {
         let host = &node.description.hostname;
         match access.run(control, &node.id, RepositoryAction::List).await {
             Ok(report) if report.backups.iter().any(&is_newer) => {
-                found.push(format!("node {host} has a later backup: list or restore it with --node {host}"));
+                found
+                    .newer_backups
+                    .push(format!("node {host} has a later backup: list or restore it with --node {host}"));
             }
             Ok(_) => {}
-            Err(error) => tracing::debug!(%error, "cannot list the backups on a service's earlier node"),
+            Err(error) => {
+                tracing::debug!(%error, "cannot list the backups on a service's earlier node");
+                found.failed_nodes.insert(node.id.clone());
+            }
         }
     }
     found
@@ -230,9 +262,9 @@ async fn ensure_no_newer_backup(
     selector: &BackupSelector,
 ) -> Result<()> {
     let others = other_nodes_with_backups(control, service, access, &[node.id.clone()].into());
-    let expected =
-        find_last_backup(control, service, &access.location).filter(|_| matches!(selector, BackupSelector::Latest));
-    if (others.is_empty() && expected.is_none()) || matches!(selector, BackupSelector::IdPrefix(_)) {
+    let is_all_here =
+        others.is_empty() && find_last_backup(control, service, &access.location, &BTreeSet::new()).is_none();
+    if is_all_here || matches!(selector, BackupSelector::IdPrefix(_)) {
         return Ok(());
     }
     let backups = access.run(control, &node.id, RepositoryAction::List).await?.backups;
@@ -240,8 +272,11 @@ async fn ensure_no_newer_backup(
     // The restore itself says why it cannot choose a backup.
     let Ok(chosen) = list.select(selector, &request.source_volume, &request.replica) else { return Ok(()) };
     let is_newer = |other: &Backup| is_better_choice(other, chosen, &request.source_volume, selector);
-    let mut newer = describe_newer_backups(control, access, &others, is_newer).await;
-    newer.extend(expected.and_then(|last| last.describe_if_unlisted(&list.backups)));
+    let OtherNodes { newer_backups: mut newer, failed_nodes } =
+        search_other_nodes(control, access, &others, is_newer).await;
+    let last = find_last_backup(control, service, &access.location, &failed_nodes);
+    let last = last.filter(|last| last.may_affect(selector, &list.backups));
+    newer.extend(last.and_then(|last| last.describe_if_unlisted(&list.backups)));
     if newer.is_empty() {
         return Ok(());
     }
@@ -315,6 +350,19 @@ mod tests {
         assert!(!stops_restore(&backup("db.1", "data", 2), "latest"), "nodes may mount the same directory");
         assert!(!stops_restore(&backup("db.2", "data", 4), "latest"));
         assert!(!stops_restore(&backup("db.1", "wal", 4), "latest"));
+    }
+
+    #[test]
+    fn a_time_after_the_listed_backups_may_mean_one_of_an_absent_node() {
+        let listed = [backup("db.1", "data", 2), backup("db.1", "data", 4)];
+        let is_affected = |absent_nodes: &[String], selector: &str| {
+            let last = LastBackup { at: backup("db.1", "data", 8).time, absent_nodes: absent_nodes.to_vec() };
+            last.may_affect(&selector.parse().unwrap(), &listed)
+        };
+        let absent = ["h2".to_owned()];
+        assert!(is_affected(&absent, "2027-01-06") && is_affected(&absent, "2027-01-09"));
+        assert!(!is_affected(&absent, "2027-01-03") && !is_affected(&absent, "2027-01-04T03:00:00Z"));
+        assert!(!is_affected(&[], "2027-01-06") && is_affected(&[], "2027-01-09"), "a bucket lacks only the last one");
     }
 
     #[test]
