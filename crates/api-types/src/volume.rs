@@ -77,6 +77,8 @@ wire! {
         backed_up_at: Option<String>,
         /// The name of the node whose directory got the last backup, if that node has left the swarm.
         removed_backup_node: Option<String>,
+        /// Whether the last backup is in a directory of the node that holds this copy.
+        is_backup_on_same_node: bool,
         #[serde(rename = "Move")]
         moving: Option<VolumeMove>,
         /// If the node that holds this copy is being drained, the reason why the volume cannot be moved to another

@@ -65,6 +65,7 @@ fn volume_on_node_json(control: &ControlApi, copy: &VolumeListEntry, standbys: &
         "Size": copy.size_bytes,
         "BackedUpAt": record.and_then(|record| time(record.backed_up_at)),
         "RemovedBackupNode": record.and_then(|record| control.removed_backup_node(record)),
+        "IsBackupOnSameNode": record.is_some_and(|record| record.backup_node == copy.node_id),
         "Move": moving,
         "IsOldCopy": control.is_old_copy(copy),
         "IsFormerStandby": original_of_former_standby(&copy.name).is_some(),

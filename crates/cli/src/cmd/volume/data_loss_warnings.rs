@@ -79,10 +79,11 @@ fn describe_volume_copy(copy: &VolumeCopyRow) -> String {
     if !copy.is_current() {
         return "the current copy is missing or in doubt, so this may be the newest".to_owned();
     }
+    let place = if copy.0.is_backup_on_same_node { ", on the same node" } else { "" };
     let facts = [
         copy.format_used_by_services().replace(['(', ')'], ""),
         copy.format_size(),
-        format!("last backup: {}", copy.format_last_backup()),
+        format!("last backup: {}{place}", copy.format_last_backup()),
     ];
     facts.into_iter().filter(|fact| !fact.is_empty()).collect::<Vec<_>>().join(", ")
 }

@@ -232,11 +232,16 @@ pub(super) fn on_a_removed_node(lab: &Lab) -> Result<()> {
         run(&skep, command)?;
         settled(manager, "db", 1)?;
     }
+    shell(lab.node(2), "mv /var/lib/backups /var/lib/unmounted")?;
+    refused(&skep, "service restore db latest", "may be on node h2, which is down, removed or unreadable")?;
     run(&skep, "node rm --force h2")?;
     becomes("on removed node h2", || run(&skep, "volume ls --swarm"))?;
     becomes("its last backup is on node h2", || run(&skep, "alert ls"))?;
-    refused(&skep, "service restore db latest", "may be on node h2, which is down or removed")?;
+    for backup in ["latest", "2100-01-01"] {
+        refused(&skep, &format!("service restore db {backup}"), "may be on node h2, which is down, removed")?;
+    }
     run(&skep, "service backup db")?;
+    refused(&skep, "node rm h1", "ago, on the same node")?;
     let listed = run(&skep, "volume ls --swarm")?;
     ensure!(listed.contains("ago") && !listed.contains("removed node"), "{listed}");
     Ok(())
