@@ -79,6 +79,13 @@ pub(crate) fn homes_of_service<'a>(store: &'a Store, name: &str) -> Option<&'a B
     store.cluster()?.bind_mount_homes.get(name)
 }
 
+/// Lists the homes at which the replicas have used the service's present directories.
+pub fn present_homes<'a>(store: &'a Store, spec: &ServiceSpec) -> Vec<&'a BindMountHome> {
+    let Some(homes) = homes_of_service(store, &spec.name) else { return Vec::new() };
+    let directories = data_directories(&spec.task);
+    homes.replicas.values().filter(|home| directories.all().any(|it| home.directories.overlaps(it))).collect()
+}
+
 /// Finds the replica's home, whichever directories it has used there.
 pub(crate) fn find_last_home<'a>(store: &'a Store, service: &Service, task: &Task) -> Option<&'a BindMountHome> {
     homes_of_service(store, &service.spec.name)?.replicas.get(&replica_key(service, task))

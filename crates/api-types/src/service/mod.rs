@@ -139,6 +139,9 @@ wire! {
         schedule: Option<Schedule>,
         #[serde(skip_serializing_if = "is_default")]
         volume_nodes: BTreeMap<String, String>,
+        /// The names, by id, of the nodes that have data in the service's bind mounts. They may have left the swarm.
+        #[serde(skip_serializing_if = "is_default")]
+        bind_mount_nodes: BTreeMap<String, String>,
         #[serde(skip_serializing_if = "is_default")]
         volume_risk: Option<String>,
         #[serde(skip_serializing_if = "is_default")]

@@ -49,6 +49,15 @@ impl Service {
             extensions: super::service_skep_extensions::build_service_extensions(service, is_update_waiting),
         })
     }
+
+    /// Adds what the swarm records outside the service, because it must outlast the service's removal.
+    pub(crate) fn with_bind_mount_nodes(mut self, control: &ControlApi, service: &model::Service) -> Self {
+        let nodes = control.bind_mount_nodes(&service.spec);
+        if !nodes.is_empty() {
+            self.0.extensions.get_or_insert_default().bind_mount_nodes = nodes;
+        }
+        self
+    }
 }
 
 /// Counts a service's running and desired tasks, as `service ls` shows them.

@@ -5,6 +5,7 @@ use skep_model::Timestamp;
 use skep_model::job_schedule::{JobSchedule, ScheduledRun, ScheduledRunResult};
 use skep_model::request_watch::RequestOutcome;
 use skep_model::service::Service;
+use std::collections::BTreeMap;
 
 /// Builds the `Skep` field of a service's JSON, which holds the state that Docker's API has no field for. Returns
 /// `None` if the service has no such state.
@@ -13,6 +14,7 @@ pub(super) fn build_service_extensions(service: &Service, update_waiting: bool) 
         image_id: service.spec.task.container.image_pin.as_ref().map(|pin| pin.id.clone()),
         schedule: service.schedule.as_ref().map(schedule_to_json),
         volume_nodes: service.homes.iter().map(|(volume, node)| (volume.clone(), node.to_string())).collect(),
+        bind_mount_nodes: BTreeMap::new(),
         volume_risk: skep_manager::volumes::concurrent_write_risk_warning(service),
         backup: service.backup.as_ref().map(|backup| {
             let requests = &backup.of_identities;

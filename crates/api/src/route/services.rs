@@ -44,7 +44,9 @@ pub(crate) async fn list(State(backend): State<ApiBackend>, query: QueryParams) 
     let services = control.services();
     let chosen = services.iter().filter(|service| matches_filters(service, &filters));
     let defaults = query.get_bool("insertDefaults");
-    ok_json_list(chosen.map(|service| Service::from_model(service, defaults, status(service))))
+    ok_json_list(chosen.map(|service| {
+        Service::from_model(service, defaults, status(service)).with_bind_mount_nodes(&control, service)
+    }))
 }
 
 fn validate_mode_filter(filters: &Filters) -> Result<()> {
@@ -75,8 +77,12 @@ pub(crate) async fn inspect(
     NameParam(name): NameParam,
     query: QueryParams,
 ) -> HandlerResult {
-    let service = backend.swarm.manager_handle()?.service(&name)?;
-    ok_json(&Service::from_model(&service, query.get_bool("insertDefaults"), None))
+    let control = backend.swarm.manager_handle()?;
+    let service = control.service(&name)?;
+    ok_json(
+        &Service::from_model(&service, query.get_bool("insertDefaults"), None)
+            .with_bind_mount_nodes(&control, &service),
+    )
 }
 
 pub(crate) async fn create(

@@ -9,6 +9,7 @@ use skep_model::service::{Service, ServiceSpec};
 use skep_model::task::Task;
 use skep_model::volume::{Volume, VolumeMove, VolumeMovePhase};
 use skep_model::{Result, Timestamp};
+use std::collections::BTreeMap;
 
 impl ControlApi {
     /// Lists the volumes on all nodes, each with the swarm's record of it, if any.
@@ -40,6 +41,13 @@ impl ControlApi {
         warnings.extend(plan::volume_reuse_warnings(&store, spec, before));
         warnings.extend(bind_mounts::bind_mount_warning(&store, spec, before));
         warnings
+    }
+
+    /// Maps the id of each node that has data in the service's bind mounts to its name. It may have left the swarm.
+    pub fn bind_mount_nodes(&self, spec: &ServiceSpec) -> BTreeMap<String, String> {
+        let store = self.store_snapshot();
+        let homes = bind_mounts::present_homes(&store, spec);
+        homes.into_iter().map(|home| (home.node.to_string(), home.hostname.clone())).collect()
     }
 
     /// Names the settings that a rollback of `service` leaves as they are; see [`rollback::spec_to_restore`].

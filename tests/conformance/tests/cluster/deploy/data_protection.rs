@@ -1,7 +1,7 @@
 //! What releases, rollbacks and restores do to backups, standbys and bind mounts.
 
 use super::Project;
-use crate::everyday::common::{form, shell};
+use crate::everyday::common::{form, run, shell};
 use anyhow::{Context, Result, ensure};
 use skep_conformance::{Lab, wait};
 
@@ -279,9 +279,16 @@ pub(super) fn move_with_a_job(lab: &Lab) -> Result<()> {
 
     project.write("compose.yaml", &compose("h2"))?;
     project.succeeds("deploy", &[])?;
+    // Only the managers' record tells where the data is.
+    project.write("compose.yaml", &compose("h2").replace("node.hostname==h2", ""))?;
+    project.succeeds("deploy", &[])?;
     project.succeeds("node rm --force h2", &[])?;
     project.write("compose.yaml", &compose("h1"))?;
-    project.fails("deploy", &["belongs to node h2, which is not in the swarm"]).map(drop)
+    project.fails("deploy", &["belongs to node h2, which is not in the swarm"])?;
+    run(lab.node(2), "swarm leave --force")?;
+    let token = run(lab.node(1), "swarm join-token --quiet worker")?;
+    run(lab.node(2), &format!("swarm join --token {token} {}:2377", lab.node(1).address()))?;
+    wait::until("the node's files", || project.succeeds("deploy --diff", &["while node h2 has newer files"])).map(drop)
 }
 
 /// The release fails before it reaches the worker, and the other service cannot return.

@@ -45,7 +45,8 @@ async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -
     let Some(to) = nodes.iter().find(|node| has_name(node, named)) else { return Ok(None) };
     let mut used = fetch_used_nodes(client, old).await?;
     used.retain(|id| nodes.iter().any(|node| node.id == *id));
-    let removed = named_node(&old.spec).filter(|own| used.is_empty() && !nodes.iter().any(|node| has_name(node, own)));
+    let own_nodes = own_node_names(old, &nodes);
+    let removed = own_nodes.iter().find(|own| used.is_empty() && !nodes.iter().any(|node| has_name(node, own)));
     if let Some((source, directory)) = removed.zip(directories.first()).filter(|_| !may_run_anywhere(new)) {
         return Ok(Some(format!(
             "Service {} belongs to node {source}, which is not in the swarm, so {directory} of node {} may be empty or \
@@ -53,17 +54,17 @@ async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -
             old.spec.name, to.description.hostname
         )));
     }
-    // Only a constraint tells the node of a service that is stopped, or whose node has joined again under a new id.
-    // Without one, any node with files counts.
-    let is_earlier = |node: &&Node| match used.is_empty() {
-        true => named_node(&old.spec).is_none_or(|own| has_name(node, own)),
+    // No task tells the node of a service that is stopped, or whose node has joined again under a new id.
+    let is_own = |node: &Node| match used.is_empty() {
+        true => own_nodes.iter().any(|own| has_name(node, own)),
         false => used.contains(&node.id),
     };
+    // Without a constraint, any node with files counts, because the managers' record may be from a restored backup.
+    let may_be_anywhere = used.is_empty() && named_node(&old.spec).is_none();
     // After a restore of the swarm, the last task may be from before a move, and the named node has the newer data.
     let is_running = old.status.as_ref().is_some_and(|counts| counts.running_tasks > 0);
     // Jobs and global services cannot be stopped, so the user could not avoid the question.
     let is_writing = is_running && old.spec.mode.replicated.is_some() && !is_rerun_by_update(old);
-    let is_node_known = !used.is_empty() || named_node(&old.spec).is_some();
     let name = &old.spec.name;
     let target = &to.description.hostname;
     for directory in directories {
@@ -72,10 +73,10 @@ async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -
         if copy.bytes > 0 && may_run_anywhere(new) {
             continue;
         }
-        for from in nodes.iter().filter(is_earlier).filter(|node| node.id != to.id) {
+        for from in nodes.iter().filter(|node| node.id != to.id && (may_be_anywhere || is_own(node))) {
             let source = &from.description.hostname;
             let problem = match survey_directory(client, &from.id, directory).await? {
-                None if !is_node_known => None,
+                None if !is_own(from) => None,
                 // The earlier node may be down, and that is when people move a service.
                 None if copy.bytes == 0 => Some(describe_empty_start(&new.name, to, directory, from)),
                 None => Some(format!(
@@ -94,6 +95,15 @@ async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -
         }
     }
     Ok(None)
+}
+
+/// Returns the ids of the nodes that have the service's directories, or the names of those that have left the swarm. The
+/// managers record none for some services, such as one with a standby; a constraint may still name its node.
+fn own_node_names<'a>(service: &'a DeployedService, nodes: &[Node]) -> Vec<&'a str> {
+    let recorded = service.extensions.iter().flat_map(|extensions| &extensions.bind_mount_nodes);
+    let is_member = |id: &str| nodes.iter().any(|node| node.id == id);
+    let names = Vec::from_iter(recorded.map(|(id, name)| if is_member(id) { id.as_str() } else { name.as_str() }));
+    if names.is_empty() { Vec::from_iter(named_node(&service.spec)) } else { names }
 }
 
 /// Checks a stack that is new or was removed. Only the files on other nodes show where it may have run.
