@@ -166,9 +166,8 @@ async fn search_other_nodes(
         let host = &node.description.hostname;
         match access.run(control, &node.id, RepositoryAction::List).await {
             Ok(report) if report.backups.iter().any(&is_newer) => {
-                found
-                    .newer_backups
-                    .push(format!("node {host} has a later backup: list or restore it with --node {host}"));
+                let message = format!("node {host} has a later backup: list or restore it with --node {host}");
+                found.newer_backups.push(message);
             }
             Ok(_) => {}
             Err(error) => {

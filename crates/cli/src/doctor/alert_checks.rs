@@ -1,4 +1,4 @@
-//! The checks of `skep doctor` for problems that go unnoticed while services run, as with backups and notifications. Does no I/O.
+//! The checks of `skep doctor` for problems that go unnoticed while services run, such as failing backups. Does no I/O.
 
 use super::finding::{Finding, Severity};
 use skep_api_types::alert::{Alert, AlertSettings};

@@ -104,7 +104,7 @@ fn is_at_excluded_home(store: &Store, service: &Service, task: &Task) -> bool {
     crate::bind_mounts::find_excluded_home(store, service, task).is_some_and(|home| home.node == task.node_id)
 }
 
-/// Whether a task runs against its constraints only because its data is not leaving the node. It would get no successor.
+/// Whether a task runs against its constraints because of its data, and would not be started again if it ended.
 pub(crate) fn is_held_on_excluded_node(store: &Store, service: &Service, task: &Task) -> bool {
     let Some(node) = store.node(task.node_id.as_str()) else { return false };
     if !task.is_active() || task.status.state != TaskState::Running {

@@ -97,8 +97,8 @@ async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -
     Ok(None)
 }
 
-/// Returns the ids of the nodes that have the service's directories, or the names of those that have left the swarm. The
-/// managers record none for some services, such as one with a standby; a constraint may still name its node.
+/// Returns the ids of the nodes that have the service's directories, or the names of those that have left the swarm.
+/// The managers record none for some services, such as one with a standby; a constraint may still name its node.
 fn own_node_names<'a>(service: &'a DeployedService, nodes: &[Node]) -> Vec<&'a str> {
     let recorded = service.extensions.iter().flat_map(|extensions| &extensions.bind_mount_nodes);
     let is_member = |id: &str| nodes.iter().any(|node| node.id == id);
