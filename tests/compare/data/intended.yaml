@@ -104,6 +104,7 @@
   differences:
     - {at: 'ContainerStart status', docker: '500', skep: '204', topic: '.*(LogConfig\.Type|Propagation usual "r?slave").*'}
     - {at: 'ContainerStart status', docker: '500', skep: '204', topic: '.*Ulimits\[\]\.Soft (absent|zero).*', occurs: sometimes}
+    - {at: 'tasks tasks', docker: '"fail"', skep: '1', topic: '.*Ulimits\[\]\.Soft (absent|zero).*', ends_case: true, occurs: sometimes}
     - {at: 'ContainerStart status', docker: '204', skep: '500', topic: '.*(PathInContainer|MemorySwap invalid).*'}
     - {at: 'probe status', docker: '"the container has no log"', skep: 'success', topic: '.*LogConfig\.Type.*'}
     - {at: 'tasks tasks', docker: '"fail"', skep: '1', topic: '.*(sctp|r?slave"|Hosts invalid|Type (absent|zero)|OomScoreAdj invalid|Hard invalid).*', ends_case: true}
