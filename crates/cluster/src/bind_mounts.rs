@@ -83,7 +83,12 @@ pub(crate) fn homes_of_service<'a>(store: &'a Store, name: &str) -> Option<&'a B
 pub fn present_homes<'a>(store: &'a Store, spec: &ServiceSpec) -> Vec<&'a BindMountHome> {
     let Some(homes) = homes_of_service(store, &spec.name) else { return Vec::new() };
     let directories = data_directories(&spec.task);
-    homes.replicas.values().filter(|home| directories.all().any(|it| home.directories.overlaps(it))).collect()
+    homes.replicas.values().filter(|home| has_any_of(home, &directories)).collect()
+}
+
+/// Whether one of `directories` overlaps a directory that the replica has used at `home`.
+pub(crate) fn has_any_of(home: &BindMountHome, directories: &DataDirectories) -> bool {
+    directories.all().any(|directory| home.directories.overlaps(directory))
 }
 
 /// Finds the replica's home, whichever directories it has used there.
@@ -95,7 +100,7 @@ pub(crate) fn find_last_home<'a>(store: &'a Store, service: &Service, task: &Tas
 pub(crate) fn find_home<'a>(store: &'a Store, task: &Task) -> Option<&'a BindMountHome> {
     let service = store.service(task.service_id.as_str())?;
     let home = find_last_home(store, service, task)?;
-    data_directories(&task.spec).all().any(|directory| home.directories.overlaps(directory)).then_some(home)
+    has_any_of(home, &data_directories(&task.spec)).then_some(home)
 }
 
 /// Finds the home of a task's replica if the service's constraints exclude that node, and name no other to move it to.

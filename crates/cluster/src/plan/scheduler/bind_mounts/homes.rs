@@ -3,8 +3,8 @@
 use super::after_restore::{describe_choices, explain_doubt, find_stale_directory};
 use super::placement::find_namesake;
 use crate::bind_mounts::{
-    data_directories, data_loss_warning, find_excluded_home, find_home, homes_of_service, how_to_move, replica_key,
-    stack_of, stays_with_bind_mounts,
+    data_directories, data_loss_warning, find_excluded_home, find_home, has_any_of, homes_of_service, how_to_move,
+    replica_key, stack_of, stays_with_bind_mounts,
 };
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::draft_plan::DraftPlan;
@@ -12,9 +12,7 @@ use crate::plan::tasks::slots::task_age_sort_key;
 use crate::store::Store;
 use crate::volumes::disk_restore::last_restore;
 use skep_model::Timestamp;
-use skep_model::bind_mounts::{
-    BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, DataDirectories, directory_of_bind_volume,
-};
+use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, directory_of_bind_volume};
 use skep_model::node::{Availability, NodeState};
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
@@ -76,10 +74,6 @@ fn set_home(homes: &mut BindMountHomes, replica: String, home: BindMountHome) {
         homes.replicas.insert(previous_key, previous);
     }
     homes.replicas.insert(replica, home);
-}
-
-fn has_any_of(home: &BindMountHome, directories: &DataDirectories) -> bool {
-    directories.all().any(|directory| home.directories.overlaps(directory))
 }
 
 fn homes_of_present_tasks(store: &Store, service: &Service) -> BTreeMap<String, BindMountHome> {
