@@ -2,7 +2,7 @@
 
 use super::reboots::may_wait_for_reboot;
 use super::{Alert, AlertKind, Observation, format_time};
-use crate::job_runs::{LEFT_NODE_ERROR, SHUTDOWN_ERROR};
+use crate::job_runs::{LEFT_NODE_ERROR, SCALED_TO_ZERO_ERROR, SHUTDOWN_ERROR, is_scaled_to_zero};
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::job_schedule::{JobSchedule, ScheduledRun, ScheduledRunResult};
@@ -31,6 +31,10 @@ pub(super) fn observe_schedule(
     now: Timestamp,
     found: &mut Observation,
 ) {
+    // No run could end an alert of a job that its owner has paused.
+    if is_scaled_to_zero(service) {
+        return;
+    }
     let command = format!("skep service runs {}", service.spec.name);
     let waits_for_reboot = may_wait_for_reboot(store, tasks, now);
     let mut ended = schedule.runs.iter().rev().filter(|run| has_outcome(run));
@@ -38,7 +42,8 @@ pub(super) fn observe_schedule(
         // 0.4 has recorded no error for a shutdown.
         let error = if run.error.is_empty() { SHUTDOWN_ERROR } else { &run.error };
         let is_first_failure = ended.next().is_none_or(|before| before.result == ScheduledRunResult::Complete);
-        let is_expected = (is_first_failure && [SHUTDOWN_ERROR, LEFT_NODE_ERROR].contains(&error))
+        let is_expected = (is_first_failure
+            && [SHUTDOWN_ERROR, LEFT_NODE_ERROR, SCALED_TO_ZERO_ERROR].contains(&error))
             || (waits_for_reboot && run.exit_code.is_none());
         let cause = format!("the run of {}: {error}", format_time(run.started_at));
         let alert = Alert::new(AlertKind::JobFailed, subject(service), "has failed", cause, command.clone());

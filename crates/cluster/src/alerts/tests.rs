@@ -250,6 +250,28 @@ fn a_run_that_a_shutdown_ends_is_reported_only_the_second_time() {
 }
 
 #[test]
+fn pausing_a_job_raises_no_alert_and_hides_an_earlier_failure_only_meanwhile() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let id = world.create_service(job_every_minute("report"));
+    let alerts_at_scale = |world: &mut TestCluster, total_completions| {
+        world.update_service(&id, |spec| {
+            spec.mode = ServiceMode::ReplicatedJob { max_concurrent: 1, total_completions }
+        });
+        world.run_until_idle();
+        unexpected_keys(world)
+    };
+    pass(&mut world, 60);
+    assert_eq!(alerts_at_scale(&mut world, 0), [""; 0]);
+    assert_eq!(alerts_at_scale(&mut world, 1), [""; 0]);
+    pass(&mut world, 60);
+    let task = world.running_tasks(&id).remove(0);
+    world.report_task_state(&task, TaskState::Failed);
+    world.run_until_idle();
+    assert_eq!(alerts_at_scale(&mut world, 0), [""; 0]);
+    assert_eq!(alerts_at_scale(&mut world, 1), ["job-failed/job report"]);
+}
+
+#[test]
 fn a_global_service_that_no_node_suits_lacks_replicas() {
     let mut world = TestCluster::with_current_version_nodes(1);
     world.create_service(constrained_to_node(

@@ -224,6 +224,11 @@ pub fn run_job_now(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<
     if let Some(reason) = version_compatibility::service_too_new_reason(&service) {
         return Err(precondition_error(reason));
     }
+    if service.schedule.is_some() && job_runs::is_scaled_to_zero(&service) {
+        return Err(precondition_error(format!(
+            "job {name} is scaled to 0, so a run would start no task: first run skep service scale {name}=1"
+        )));
+    }
     match (&service.schedule, &mut service.job_status) {
         (_, None) => {
             return Err(invalid_argument_error(format!(

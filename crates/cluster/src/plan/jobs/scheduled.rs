@@ -5,7 +5,8 @@
 use super::runs;
 use crate::cron_schedule::CronSchedule;
 use crate::job_runs::{
-    LEFT_NODE_ERROR, SHUTDOWN_ERROR, append_to_run_history, record_of_run_without_tasks, trigger_job_run,
+    LEFT_NODE_ERROR, SCALED_TO_ZERO_ERROR, SHUTDOWN_ERROR, append_to_run_history, is_scaled_to_zero,
+    record_of_run_without_tasks, trigger_job_run,
 };
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::tasks::slots::{
@@ -13,7 +14,7 @@ use crate::plan::tasks::slots::{
 };
 use skep_model::Timestamp;
 use skep_model::job_schedule::{JobSchedule, ScheduledRunResult};
-use skep_model::service::Service;
+use skep_model::service::{Service, ServiceMode};
 use skep_model::task::{Task, TaskState};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,7 @@ pub(crate) fn reconcile_scheduled_job(draft: &mut DraftPlan<'_>, service: &Arc<S
     if schedule.current_run().is_some() {
         let progress = runs::reconcile_job(draft, service);
         if !progress.is_active {
-            finish_job_run(draft, service, progress.is_complete);
+            finish_job_run(draft, service, progress.is_complete && !is_scaled_to_zero(service));
         }
     }
 }
@@ -87,18 +88,21 @@ fn finish_job_run(draft: &mut DraftPlan<'_>, service: &Service, is_complete: boo
     let last =
         tasks.max_by(|a, b| (explains(a), task_age_sort_key(a)).cmp(&(explains(b), task_age_sort_key(b)))).cloned();
     let now = draft.now;
+    let error_of_counts = explain_zero_count(service).filter(|_| !is_complete);
     draft.edit_service(service.id.as_str(), |service| {
         let mut runs = service.schedule.iter_mut().flat_map(|schedule| &mut schedule.runs);
         let Some(run) = runs.find(|run| run.result == ScheduledRunResult::Running) else { return };
         run.ended_at = now;
         run.result = if is_complete { ScheduledRunResult::Complete } else { ScheduledRunResult::Failed };
         let Some(task) = last else {
-            run.error = if is_complete { String::new() } else { "no node suits".into() };
+            run.error = if is_complete { String::new() } else { error_of_counts.unwrap_or("no node suits").into() };
             return;
         };
         let has_ended = task.status.state.is_terminal();
         run.exit_code = task.status.container.as_ref().filter(|_| has_ended).map(|container| container.exit_code);
-        run.error = if !has_ended {
+        run.error = if let Some(error) = error_of_counts {
+            error.into()
+        } else if !has_ended {
             LEFT_NODE_ERROR.into()
         } else if task.status.state == TaskState::Shutdown && task.status.err.is_empty() {
             SHUTDOWN_ERROR.into()
@@ -108,4 +112,15 @@ fn finish_job_run(draft: &mut DraftPlan<'_>, service: &Service, is_complete: boo
         run.task = task.id.clone();
         run.node = task.node_id.clone();
     });
+}
+
+/// Names the count of a job that lets none of its tasks start.
+fn explain_zero_count(service: &Service) -> Option<&'static str> {
+    match service.spec.mode {
+        _ if is_scaled_to_zero(service) => Some(SCALED_TO_ZERO_ERROR),
+        ServiceMode::ReplicatedJob { max_concurrent: 0, .. } => {
+            Some("the job allows 0 tasks at a time: raise that with skep service update --max-concurrent")
+        }
+        _ => None,
+    }
 }

@@ -206,3 +206,42 @@ fn a_run_that_waits_for_a_node_gets_the_updated_settings() {
     finish(&mut world, &id, TaskState::Complete);
     assert_eq!(after(&mut world, 10, &id), [Complete]);
 }
+
+fn set_counts(world: &mut TestCluster, id: &ServiceId, max_concurrent: u64, total_completions: u64) {
+    world.update_service(id, |spec| spec.mode = ServiceMode::ReplicatedJob { max_concurrent, total_completions });
+}
+
+fn last_error(world: &TestCluster, id: &ServiceId) -> String {
+    world.store.service(id.as_str()).unwrap().schedule.as_ref().unwrap().runs.last().unwrap().error.clone()
+}
+
+#[test]
+fn a_job_that_is_scaled_to_zero_skips_its_runs_until_it_is_scaled_up() {
+    let (mut world, id) = hourly(&[]);
+    set_counts(&mut world, &id, 1, 0);
+    assert_eq!(after(&mut world, 3600, &id), [Skipped]);
+    assert_eq!(last_error(&world, &id), "the job was scaled to 0");
+    let refusal = edit::run_job_now(&world.store, &id, world.now).unwrap_err().message;
+    assert!(refusal.contains("skep service scale job=1"), "{refusal}");
+    world.update_service(&id, |spec| spec.task.force_update += 1);
+    assert_eq!((after(&mut world, 0, &id), world.service_tasks(&id).len()), (vec![Skipped, Skipped], 0));
+    set_counts(&mut world, &id, 1, 1);
+    assert_eq!(after(&mut world, 3600, &id), [Skipped, Skipped, Running]);
+}
+
+#[test]
+fn a_run_that_is_stopped_by_scaling_to_zero_is_not_complete() {
+    let (mut world, id) = hourly(&[]);
+    after(&mut world, 3600, &id);
+    set_counts(&mut world, &id, 1, 0);
+    assert_eq!((after(&mut world, 1, &id), world.running_tasks(&id).len()), (vec![Failed], 0));
+    assert_eq!(last_error(&world, &id), "the job was scaled to 0");
+}
+
+#[test]
+fn a_job_that_allows_no_concurrent_task_names_that_setting() {
+    let (mut world, id) = hourly(&[]);
+    set_counts(&mut world, &id, 0, 1);
+    assert_eq!(after(&mut world, 3600, &id), [Failed]);
+    assert!(last_error(&world, &id).contains("--max-concurrent"));
+}
