@@ -8,11 +8,13 @@ mod messages;
 mod node_jobs;
 mod node_restore;
 mod node_side;
+mod unlisted;
 
 pub use manager_side::{BucketFiles, run_job};
 pub use node_restore::download_source;
 pub use node_side::serve_job;
 pub use skep_restic::Backup;
+pub(crate) use unlisted::{AbsentNode, OtherNode, UnlistedBackups};
 
 use super::NodeBackupRequest;
 use serde::{Deserialize, Serialize};
@@ -42,13 +44,14 @@ pub struct BackupListing {
     pub warnings: Vec<String>,
     /// Whether every node and every file could be read. Otherwise `warnings` has the reason.
     pub is_complete: bool,
+    pub(crate) unlisted: UnlistedBackups,
 }
 
 impl BackupListing {
     /// Finds the backup that `wanted` names, which is the text of a [`BackupSelector`].
     ///
     /// # Errors
-    /// No backup matches, the choice is ambiguous, or an unreadable backup may be the one that is meant.
+    /// No backup matches, the choice is ambiguous, or an unreadable or unlisted backup may be the one that is meant.
     pub fn select(&self, wanted: &str) -> Result<&Backup> {
         let invalid = |error: RepositoryError| Error::invalid(error.to_string());
         let selector: BackupSelector = wanted.parse().map_err(invalid)?;
@@ -58,7 +61,11 @@ impl BackupListing {
                 self.warnings.join("; ")
             )));
         }
-        select_whole_backup(&self.backups, &selector).map_err(invalid)
+        let chosen = select_whole_backup(&self.backups, &selector).map_err(|error| {
+            Error::invalid([vec![error.to_string()], self.unlisted.describe_all(&self.backups)].concat().join("; "))
+        })?;
+        self.unlisted.require_best_choice(&self.backups, chosen, &selector, None)?;
+        Ok(chosen)
     }
 }
 

@@ -221,7 +221,15 @@ pub(super) fn latest_on_an_earlier_node(lab: &Lab) -> Result<()> {
     let restore_copy = "volume restore --backup latest --source-volume data";
     refused(&skep, &format!("{restore_copy} copy db"), "node h2 has a later backup")?;
     run(&skep, &format!("{restore_copy} --node h2 copy db"))?;
-    run(&skep, "service restore --node h2 db latest").map(drop)
+    refused(&skep, "service restore --node h1 db latest", "node h2 has a later backup")?;
+
+    // The backup on h2 now lies between two on h1.
+    let time_on_h2 = run(&skep, "service backups --node h2 --format {{.Time}} db")?;
+    settled(manager, "db", 1)?;
+    run(&skep, "service backup db")?;
+    refused(&skep, &format!("service restore db {time_on_h2}"), "node h2 has a later backup")?;
+    refused(&skep, "service restore --node h2 db latest", "node h1 has a later backup")?;
+    run(&skep, &format!("service restore --node h2 db {time_on_h2}")).map(drop)
 }
 
 pub(super) fn on_a_removed_node(lab: &Lab) -> Result<()> {
