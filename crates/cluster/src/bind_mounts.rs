@@ -111,10 +111,13 @@ pub(crate) fn find_excluded_home<'a>(store: &'a Store, service: &Service, task: 
         return None;
     }
     let home = find_home(store, task)?;
-    let node = store.node(home.node.as_str())?;
+    is_excluded_without_move(placement, store.node(home.node.as_str())?).then_some(home)
+}
+
+fn is_excluded_without_move(placement: &Placement, node: &Node) -> bool {
     let named =
         Placement { constraints: Vec::from_iter(constraints_that_name_a_node(placement)), ..Placement::default() };
-    (node_satisfies_placement(&named, node) && !node_satisfies_placement(placement, node)).then_some(home)
+    node_satisfies_placement(&named, node) && !node_satisfies_placement(placement, node)
 }
 
 /// Whether the constraints name one node. That is how a user moves a replica. Any other constraint may exclude a node
@@ -226,6 +229,13 @@ fn move_warning(store: &Store, spec: &ServiceSpec) -> Option<String> {
         return None;
     }
     let directory = data_directories(&spec.task).written.into_iter().find(|it| home.directories.overlaps(it))?;
+    if is_excluded_without_move(&spec.task.placement, store.node(home.node.as_str())?) {
+        return Some(format!(
+            "service {} has its data in {directory} on node {}, which another of its constraints excludes, so no new \
+             task can start: remove that one with --constraint-rm, or change the node's role or labels",
+            spec.name, home.hostname
+        ));
+    }
     let runs_there = |partner: &&Service| {
         store.tasks_of_service(partner.id.as_str()).any(|task| task.is_active() && task.node_id == home.node)
     };

@@ -16,6 +16,8 @@ pub(crate) fn trigger_job_run(service: &mut Service, due: Timestamp, now: Timest
     let is_paused = is_scaled_to_zero(service);
     let (Some(schedule), Some(job)) = (&mut service.schedule, &mut service.job_status) else { return };
     if is_paused {
+        // One entry stands for the whole pause, so that the earlier runs stay listed.
+        schedule.runs.pop_if(|last| last.result == ScheduledRunResult::Skipped && last.error == SCALED_TO_ZERO_ERROR);
         let skipped = record_of_run_without_tasks(due, ScheduledRunResult::Skipped);
         return append_to_run_history(schedule, ScheduledRun { error: SCALED_TO_ZERO_ERROR.into(), ..skipped });
     }

@@ -3,11 +3,12 @@
 use super::reboots::may_wait_for_reboot;
 use super::{Alert, AlertKind, Observation, format_time};
 use crate::job_runs::{LEFT_NODE_ERROR, SCALED_TO_ZERO_ERROR, SHUTDOWN_ERROR, is_scaled_to_zero};
+use crate::plan::most_recent_failures_of_a_replica;
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::job_schedule::{JobSchedule, ScheduledRun, ScheduledRunResult};
 use skep_model::service::Service;
-use skep_model::task::{Task, TaskState};
+use skep_model::task::{CRASH_LOOP_FAILURES, Task, TaskState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +39,10 @@ pub(super) fn observe_schedule(
     let command = format!("skep service runs {}", service.spec.name);
     let waits_for_reboot = may_wait_for_reboot(store, tasks, now);
     let mut ended = schedule.runs.iter().rev().filter(|run| has_outcome(run));
-    if let Some(run) = ended.next().filter(|run| run.result == ScheduledRunResult::Failed) {
+    if let Some(cause) = explain_crashing_run(service, schedule, tasks, now) {
+        let command = format!("skep service logs {}", service.spec.name);
+        found.add(Alert::new(AlertKind::JobFailed, subject(service), "has failed", cause, command));
+    } else if let Some(run) = ended.next().filter(|run| run.result == ScheduledRunResult::Failed) {
         // 0.4 has recorded no error for a shutdown.
         let error = if run.error.is_empty() { SHUTDOWN_ERROR } else { &run.error };
         let is_first_failure = ended.next().is_none_or(|before| before.result == ScheduledRunResult::Complete);
@@ -61,6 +65,19 @@ pub(super) fn observe_schedule(
 
 fn has_outcome(run: &ScheduledRun) -> bool {
     matches!(run.result, ScheduledRunResult::Complete | ScheduledRunResult::Failed)
+}
+
+/// A restart policy without a limit keeps a failing run from ever ending.
+fn explain_crashing_run(
+    service: &Service,
+    schedule: &JobSchedule,
+    tasks: &[Arc<Task>],
+    now: Timestamp,
+) -> Option<String> {
+    let run = schedule.current_run()?;
+    let of_run = Vec::from_iter(tasks.iter().filter(|task| task.job_iteration == Some(run.number)).cloned());
+    let is_crashing = most_recent_failures_of_a_replica(service, &of_run, now) >= CRASH_LOOP_FAILURES;
+    is_crashing.then(|| format!("the run of {} fails again and again, and is restarted", format_time(run.started_at)))
 }
 
 fn explain_unstarted_run(schedule: &JobSchedule, tasks: &[Arc<Task>], now: Timestamp) -> Option<String> {

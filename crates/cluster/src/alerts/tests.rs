@@ -250,6 +250,23 @@ fn a_run_that_a_shutdown_ends_is_reported_only_the_second_time() {
 }
 
 #[test]
+fn a_run_that_is_restarted_without_end_has_failed_at_its_third_crash() {
+    let mut world = TestCluster::with_current_version_nodes(1);
+    let labels = [("skep.schedule".into(), "@hourly".into())].into();
+    let id = world.create_service(ServiceSpec { labels, left_out: [].into(), ..job_every_minute("report") });
+    pass(&mut world, 3600);
+    for (state, expected) in
+        [(TaskState::Failed, 0), (TaskState::Failed, 0), (TaskState::Failed, 1), (TaskState::Complete, 0)]
+    {
+        let task = world.running_tasks(&id).remove(0);
+        world.report_task_state(&task, state);
+        world.run_until_idle();
+        pass(&mut world, 30);
+        assert_eq!(unexpected_keys(&world), vec!["job-failed/job report"; expected]);
+    }
+}
+
+#[test]
 fn pausing_a_job_raises_no_alert_and_hides_an_earlier_failure_only_meanwhile() {
     let mut world = TestCluster::with_current_version_nodes(1);
     let id = world.create_service(job_every_minute("report"));

@@ -148,3 +148,16 @@ fn a_global_service_without_a_node_says_what_they_lack() {
     });
     assert_eq!(reported, ["no node has the label gpu (constraint node.labels.gpu==yes)"]);
 }
+
+#[test]
+fn the_node_of_a_stranded_task_is_not_said_to_be_back_when_it_was_removed() {
+    let mut world = TestCluster::with_current_version_nodes(2);
+    let id = world.create_service(crate::volume_test_helpers::constrained_to_node(replicated_spec("web", 1), "n2"));
+    world.run_until_idle();
+    world.set_node_state("n2", NodeState::Down);
+    world.run_until_idle();
+    world.apply_writes(edit::remove_node(&world.store, &"n2".into(), true).unwrap()).unwrap();
+    let tasks = diagnose_service(&world.store, world.store.service(id.as_str()).unwrap(), world.now).tasks;
+    let reasons = Vec::from_iter(tasks.iter().filter(|task| task.node == "n2").map(|task| task.reason.as_str()));
+    assert_eq!(reasons, ["its node was removed: it may still run if that machine is on"]);
+}

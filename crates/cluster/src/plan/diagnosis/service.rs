@@ -105,6 +105,9 @@ fn format_task_count_summary(service: &Service, tasks: &[&Arc<Task>]) -> String 
     let mut text = match service.spec.mode {
         ServiceMode::Replicated { replicas } => format!("{running} of {replicas} tasks run"),
         ServiceMode::Global => format!("{running} of {wanted} tasks run"),
+        ServiceMode::ReplicatedJob { total_completions: 0, .. } => {
+            "the job is scaled to 0, so it starts no task".into()
+        }
         ServiceMode::ReplicatedJob { total_completions, .. } => {
             let done = tasks.iter().filter(done).count();
             format!("{done} of {total_completions} tasks are completed, {running} run")
@@ -173,6 +176,7 @@ fn diagnose_task(store: &Store, service: &Service, task: &Task, now: Timestamp) 
     let away = node.is_some_and(|node| node.status.state == NodeState::Down);
     let since = now.duration_since(task.status.timestamp).as_secs();
     let reason = match (stopping, task.status.state) {
+        (true, _) if node.is_none() => "its node was removed: it may still run if that machine is on".into(),
         (true, _) if task.is_stranded() && away => {
             "its node is down, but it may still run: it serves while its machine responds, and is kept if the node \
              returns before another task runs"

@@ -72,7 +72,10 @@ pub(crate) fn start_due_run(draft: &mut DraftPlan<'_>, service: &Service, schedu
     let Some(changed) = draft.store.service(id).cloned() else { return false };
     if let Some(next) = changed.schedule.as_ref().map(|schedule| schedule.next).filter(|next| next.is_set()) {
         draft.schedule_replan(next);
-        draft.record_wait_reason(|| format!("service {}: the next run is at {}", service.spec.name, next.to_rfc3339()));
+        if !is_scaled_to_zero(service) {
+            let name = &service.spec.name;
+            draft.record_wait_reason(|| format!("service {name}: the next run is at {}", next.to_rfc3339()));
+        }
     }
     current_job_iteration(&changed) != current_job_iteration(service)
 }

@@ -1,6 +1,7 @@
 //! Tests of scheduled jobs and other label-based settings.
 
 use crate::edit;
+use crate::plan::diagnose_service;
 use crate::store_command::{Object, Write};
 use crate::testing::{TestCluster, replicated_spec};
 use skep_model::host_privileges::GPU_RESOURCE;
@@ -221,12 +222,14 @@ fn a_job_that_is_scaled_to_zero_skips_its_runs_until_it_is_scaled_up() {
     set_counts(&mut world, &id, 1, 0);
     assert_eq!(after(&mut world, 3600, &id), [Skipped]);
     assert_eq!(last_error(&world, &id), "the job was scaled to 0");
+    let why = diagnose_service(&world.store, world.store.service(id.as_str()).unwrap(), world.now);
+    assert_eq!((why.summary.as_str(), why.waiting), ("the job is scaled to 0, so it starts no task", vec![]));
     let refusal = edit::run_job_now(&world.store, &id, world.now).unwrap_err().message;
     assert!(refusal.contains("skep service scale job=1"), "{refusal}");
     world.update_service(&id, |spec| spec.task.force_update += 1);
-    assert_eq!((after(&mut world, 0, &id), world.service_tasks(&id).len()), (vec![Skipped, Skipped], 0));
+    assert_eq!((after(&mut world, 0, &id), world.service_tasks(&id).len()), (vec![Skipped], 0));
     set_counts(&mut world, &id, 1, 1);
-    assert_eq!(after(&mut world, 3600, &id), [Skipped, Skipped, Running]);
+    assert_eq!(after(&mut world, 3600, &id), [Skipped, Running]);
 }
 
 #[test]

@@ -163,7 +163,10 @@ pub(in crate::plan) fn explain_bind_mounts(store: &Store, service: &Service) -> 
         }
         if find_excluded_home(store, service, task).is_some() {
             let (slot, host) = (task.slot_name(), &home.hostname);
-            lines.push(format!("{slot} stays with its bind mounts on node {host}, which its constraints exclude"));
+            lines.push(format!(
+                "{slot} stays with its bind mounts on node {host}, which its constraints exclude. No new \
+                 task can start until you change those, or the node's role or labels"
+            ));
             is_held = true;
         }
         lines.extend(describe_split_directory(store, service, home));

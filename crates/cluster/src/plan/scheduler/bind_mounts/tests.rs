@@ -153,6 +153,22 @@ fn a_constraint_that_names_no_node_moves_nothing() {
 }
 
 #[test]
+fn naming_an_excluded_home_is_no_move_and_the_warning_names_the_way_out() {
+    let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+    world.update_service(&id, |spec| spec.task.placement.constraints.push("node.labels.disk==ssd".into()));
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+    assert!(world.diagnose_service(&id).contains("No new task can start until you change those"));
+    let service = world.store.service(id.as_str()).unwrap();
+    let warning_for = |host: &str| {
+        let mut spec = service.spec.clone();
+        spec.task.placement.constraints.push(format!("node.hostname=={host}"));
+        bind_mount_warning(&world.store, &spec, Some(service)).unwrap()
+    };
+    assert!(warning_for("n2").contains("another of its constraints excludes"), "{}", warning_for("n2"));
+    assert!(warning_for("n3").contains("away from its data"), "{}", warning_for("n3"));
+}
+
+#[test]
 fn a_task_keeps_running_when_its_node_loses_a_required_label() {
     let cases = [
         (false, &["n2"][..], None),
