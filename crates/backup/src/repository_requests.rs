@@ -64,11 +64,8 @@ pub(crate) async fn list_backups(
         Some(service) => Box::pin(find_unlisted_backups(control, &service, &access, &nodes, &repository_ids)).await,
         None => UnlistedBackups::default(),
     };
-    warnings.extend(unlisted.describe_last_backup(&backups));
-    if reference.node.is_empty() {
-        let newest_at = backups.last().map(|newest| newest.time);
-        warnings.extend(unlisted.describe_nodes_with(|backup| Some(backup.time) > newest_at));
-    }
+    let is_readable = warnings.is_empty();
+    warnings.extend(unlisted.describe_later_backups(&backups));
     let is_complete = warnings.is_empty();
     if is_complete {
         warnings = unlisted.describe_all(&backups);
@@ -79,7 +76,7 @@ pub(crate) async fn list_backups(
         let count = foreign.len();
         warnings.push(format!("{count} of these backups are of another swarm; the newest is {:.8}", newest.id));
     }
-    Ok(BackupListing { backups, warnings, is_complete, unlisted })
+    Ok(BackupListing { backups, warnings, is_complete, is_readable, unlisted })
 }
 
 /// Asks the nodes besides `listed` in whose directory a move may have left backups of the service.

@@ -97,7 +97,7 @@ async fn find_latest(
     if !listing.is_complete {
         let reasons = listing.warnings.join("; ");
         return Err(Error::conflict(format!(
-            "not all backups of service {} can be read: {reasons}",
+            "the latest backup of service {0} may be out of reach: {reasons}. skep service backup {0} makes a new one",
             repository.source
         )));
     }

@@ -42,8 +42,10 @@ pub struct BackupListing {
     /// Oldest first.
     pub backups: Vec<Backup>,
     pub warnings: Vec<String>,
-    /// Whether every node and every file could be read. Otherwise `warnings` has the reason.
+    /// Whether it is readable, and no later backup may be elsewhere. Otherwise `warnings` has the reason.
     pub is_complete: bool,
+    /// Whether every listed node and every file could be read.
+    pub(crate) is_readable: bool,
     pub(crate) unlisted: UnlistedBackups,
 }
 
@@ -55,7 +57,7 @@ impl BackupListing {
     pub fn select(&self, wanted: &str) -> Result<&Backup> {
         let invalid = |error: RepositoryError| Error::invalid(error.to_string());
         let selector: BackupSelector = wanted.parse().map_err(invalid)?;
-        if !self.is_complete && !matches!(selector, BackupSelector::IdPrefix(_)) {
+        if !self.is_readable && !matches!(selector, BackupSelector::IdPrefix(_)) {
             return Err(Error::invalid(format!(
                 "not all backups can be read, so give an ID that skep service backups lists: {}",
                 self.warnings.join("; ")

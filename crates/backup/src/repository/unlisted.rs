@@ -56,15 +56,25 @@ impl UnlistedBackups {
         )))
     }
 
+    /// Says where a replica of `listed` has, or may have, a later backup. `listed` has the oldest first.
+    pub(crate) fn describe_later_backups(&self, listed: &[Backup]) -> Vec<String> {
+        let mut messages = self.describe_nodes_with(|other| {
+            let newest = listed.iter().rfind(|backup| backup.replica == other.replica);
+            newest.map_or(listed.is_empty(), |newest| other.time > newest.time)
+        });
+        messages.extend(self.describe_last_backup(listed));
+        messages
+    }
+
     /// Returns a message for each other node that has a backup for which `is_later` holds.
-    pub(crate) fn describe_nodes_with(&self, is_later: impl Fn(&Backup) -> bool) -> Vec<String> {
+    fn describe_nodes_with(&self, is_later: impl Fn(&Backup) -> bool) -> Vec<String> {
         let nodes = self.other_nodes.iter().filter(|node| node.backups.iter().any(&is_later));
         let hosts = nodes.map(|node| &node.hostname);
         hosts.map(|host| format!("node {host} has a later backup: list or restore it with --node {host}")).collect()
     }
 
     /// Says where the service's last backup may be, if no node has listed it.
-    pub(crate) fn describe_last_backup(&self, listed: &[Backup]) -> Option<String> {
+    fn describe_last_backup(&self, listed: &[Backup]) -> Option<String> {
         if !self.last_backup_at.is_set() {
             return self.describe_absent_repositories("a later backup");
         }
@@ -147,7 +157,7 @@ mod tests {
 
     /// The listing has backups of the 2nd and the 6th.
     fn listing(unlisted: UnlistedBackups) -> BackupListing {
-        BackupListing { backups: vec![backup(2), backup(6)], warnings: Vec::new(), is_complete: true, unlisted }
+        BackupListing { backups: vec![backup(2), backup(6)], is_readable: true, unlisted, ..BackupListing::default() }
     }
 
     fn on_other_node(backup: Backup) -> UnlistedBackups {
@@ -183,6 +193,15 @@ mod tests {
         assert_eq!(refused_choices(on_other_node(Backup { replica: "db.2".into(), ..backup(8) })), [""; 0]);
         let of_other_volume = on_other_node(Backup { volumes: vec!["wal".into()], ..backup(8) });
         assert!(of_other_volume.require_best_choice(&[], &backup(6), &BackupSelector::Latest, Some("data")).is_ok());
+    }
+
+    #[test]
+    fn a_listing_lacks_a_later_backup_only_of_its_own_replicas() {
+        let count = |other, listed: &[Backup]| on_other_node(other).describe_later_backups(listed).len();
+        assert_eq!(count(backup(8), &[backup(6)]), 1);
+        assert_eq!(count(backup(4), &[backup(2), backup(6)]), 0);
+        assert_eq!(count(backup(4), &[]), 1);
+        assert_eq!(count(Backup { replica: "db.2".into(), ..backup(8) }, &[backup(6)]), 0);
     }
 
     #[test]
