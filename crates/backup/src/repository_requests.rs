@@ -65,11 +65,9 @@ pub(crate) async fn list_backups(
         None => UnlistedBackups::default(),
     };
     let is_readable = warnings.is_empty();
-    warnings.extend(unlisted.describe_later_backups(&backups));
-    let is_complete = warnings.is_empty();
-    if is_complete {
-        warnings = unlisted.describe_all(&backups);
-    }
+    let later = unlisted.describe_later_backups(&backups);
+    let is_complete = is_readable && later.is_empty();
+    warnings.extend(if later.is_empty() { unlisted.describe_all(&backups) } else { later });
     let own = own_swarm_tag(control)?;
     let foreign: Vec<_> = backups.iter().filter(|it| it.swarm.is_some() && !it.belongs_to_swarm(&own)).collect();
     if let Some(newest) = foreign.last() {

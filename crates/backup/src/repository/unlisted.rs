@@ -25,7 +25,7 @@ pub(crate) struct OtherNode {
 #[derive(Debug)]
 pub(crate) struct AbsentNode {
     pub(crate) hostname: String,
-    /// Whether its repository is not one that the listed nodes mount too.
+    /// Whether its repository is neither the one that was listed, nor a copy of it.
     pub(crate) has_own_repository: bool,
 }
 
@@ -76,21 +76,16 @@ impl UnlistedBackups {
     /// Says where the service's last backup may be, if no node has listed it.
     fn describe_last_backup(&self, listed: &[Backup]) -> Option<String> {
         if !self.last_backup_at.is_set() {
-            return self.describe_absent_repositories("a later backup");
+            return self.describe_absent_nodes("a later backup", |_| true);
         }
         let elsewhere = self.other_nodes.iter().flat_map(|node| &node.backups);
         if listed.iter().chain(elsewhere).any(|backup| self.is_last(backup)) {
             return None;
         }
         let time = format_time(self.last_backup_at);
-        let hosts = Vec::from_iter(self.absent_nodes.iter().map(|node| node.hostname.as_str())).join(" or ");
-        if !hosts.is_empty() {
-            return Some(format!(
-                "the last backup, of {time}, may be on node {hosts}, which is down, removed or unreadable"
-            ));
-        }
-        self.is_bucket
-            .then(|| format!("the bucket does not list the backup of {time}, which was removed or may appear later"))
+        let of_bucket = format!("the bucket does not list the backup of {time}, which was removed or may appear later");
+        self.describe_absent_nodes(&format!("the last backup, of {time},"), |_| true)
+            .or(self.is_bucket.then_some(of_bucket))
     }
 
     /// Says where a backup may be that is later than `chosen`, but not later than `second`, and that no node has listed.
@@ -104,7 +99,10 @@ impl UnlistedBackups {
             false => listed.iter().all(|backup| backup.time.as_secs() < second),
         };
         let last = self.describe_last_backup(listed).filter(|_| may_mean_last);
-        last.or_else(|| self.describe_absent_repositories("a backup that is closer to that time"))
+        // Nodes that share a directory must not block each other's restores. A copy looks the same, and gets a warning.
+        last.or_else(|| {
+            self.describe_absent_nodes("a backup that is closer to that time", |node| node.has_own_repository)
+        })
     }
 
     /// Names the nodes that have, or may have, backups which `listed` lacks.
@@ -114,12 +112,12 @@ impl UnlistedBackups {
         let hosts = nodes.map(|node| &node.hostname);
         hosts
             .map(|host| format!("node {host} has other backups: list or restore them with --node {host}"))
-            .chain(self.describe_absent_repositories("other backups"))
+            .chain(self.describe_absent_nodes("other backups", |_| true))
             .collect()
     }
 
-    fn describe_absent_repositories(&self, what: &str) -> Option<String> {
-        let nodes = self.absent_nodes.iter().filter(|node| node.has_own_repository);
+    fn describe_absent_nodes(&self, what: &str, counts: impl Fn(&AbsentNode) -> bool) -> Option<String> {
+        let nodes = self.absent_nodes.iter().filter(|node| counts(node));
         let hosts = Vec::from_iter(nodes.map(|node| node.hostname.as_str())).join(" or ");
         (!hosts.is_empty()).then(|| format!("{what} may be on node {hosts}, which is down, removed or unreadable"))
     }
@@ -221,15 +219,17 @@ mod tests {
     }
 
     #[test]
-    fn an_absent_node_with_the_listed_repository_matters_only_if_the_last_backup_is_missing() {
+    fn an_absent_node_with_the_listed_repository_stops_a_restore_only_if_the_last_backup_is_missing() {
         assert_eq!(refused_choices(with_absent_node(false, backup(6).time)), [""; 0]);
+        let warnings = with_absent_node(false, backup(6).time).describe_all(&[backup(6)]);
+        assert_eq!(warnings, ["other backups may be on node h2, which is down, removed or unreadable"]);
         assert_eq!(refused_choices(with_absent_node(false, backup(8).time)), ["latest", "7th", "9th"]);
     }
 
     #[test]
     fn a_service_that_was_created_again_may_have_its_last_backup_on_an_absent_node() {
         assert_eq!(refused_choices(with_absent_node(true, Timestamp::NEVER)), ["latest", "3rd", "5th", "7th", "9th"]);
-        assert_eq!(refused_choices(with_absent_node(false, Timestamp::NEVER)), [""; 0]);
+        assert_eq!(refused_choices(with_absent_node(false, Timestamp::NEVER)), ["latest", "7th", "9th"]);
     }
 
     #[test]
