@@ -14,7 +14,7 @@ use skep_manager::{ControlApi, backup_plan};
 use skep_model::id::NodeId;
 use skep_model::job_schedule::BackupStatus;
 use skep_model::node::{Node, NodeState};
-use skep_model::service::Service;
+use skep_model::service::{Service, ServiceMode};
 use skep_model::task::TaskState;
 use skep_model::{Error, Result, Timestamp};
 use skep_restic::{BackupList, BackupSelector};
@@ -90,6 +90,7 @@ async fn find_unlisted_backups(
     places.retain(|place| place.location == access.location);
     let mut unlisted = UnlistedBackups {
         is_bucket: places.iter().any(|place| place.node.is_empty()),
+        is_replicated_job: matches!(service.spec.mode, ServiceMode::ReplicatedJob { .. }),
         last_backup_at: service.backup.as_ref().map(time_of_last_backup).unwrap_or_default(),
         ..UnlistedBackups::default()
     };

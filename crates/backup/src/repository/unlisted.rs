@@ -10,6 +10,7 @@ pub(crate) struct UnlistedBackups {
     pub(crate) other_nodes: Vec<OtherNode>,
     pub(crate) absent_nodes: Vec<AbsentNode>,
     pub(crate) is_bucket: bool,
+    pub(crate) is_replicated_job: bool,
     /// Unset if the service has been created again, and has made no backup since.
     pub(crate) last_backup_at: Timestamp,
 }
@@ -39,7 +40,9 @@ impl UnlistedBackups {
         selector: &BackupSelector,
         volume: Option<&str>,
     ) -> Result<()> {
-        let mut reasons = self.describe_nodes_with(|other| is_better_choice(other, chosen, selector, volume));
+        let mut reasons = self.describe_nodes_with(|other| {
+            self.is_same_replica(other, chosen) && is_better_choice(other, chosen, selector, volume)
+        });
         reasons.extend(match selector {
             BackupSelector::Latest => self.describe_last_backup(listed),
             BackupSelector::NotAfter(second) => self.describe_gap(listed, chosen, *second),
@@ -59,7 +62,7 @@ impl UnlistedBackups {
     /// Says where a replica of `listed` has, or may have, a later backup. `listed` has the oldest first.
     pub(crate) fn describe_later_backups(&self, listed: &[Backup]) -> Vec<String> {
         let mut messages = self.describe_nodes_with(|other| {
-            let newest = listed.iter().rfind(|backup| backup.replica == other.replica);
+            let newest = listed.iter().rfind(|backup| self.is_same_replica(backup, other));
             newest.map_or(listed.is_empty(), |newest| other.time > newest.time)
         });
         messages.extend(self.describe_last_backup(listed));
@@ -122,12 +125,19 @@ impl UnlistedBackups {
         (!hosts.is_empty()).then(|| format!("{what} may be on node {hosts}, which is down, removed or unreadable"))
     }
 
+    /// The first replica of a job has no number, and is named after the node that it is on at the time.
+    fn is_same_replica(&self, one: &Backup, other: &Backup) -> bool {
+        let has_no_number =
+            |backup: &Backup| backup.replica.rsplit_once('.').is_some_and(|(_, end)| end.parse::<u64>().is_err());
+        one.replica == other.replica || (self.is_replicated_job && has_no_number(one) && has_no_number(other))
+    }
+
     fn is_last(&self, backup: &Backup) -> bool {
         self.last_backup_at.is_set() && backup.time.as_secs() >= self.last_backup_at.as_secs()
     }
 }
 
-/// Whether `other` is a later backup than `chosen` of the same replica, and `selector` allows it.
+/// Whether `other` is a later backup than `chosen`, and `selector` allows it.
 fn is_better_choice(other: &Backup, chosen: &Backup, selector: &BackupSelector, volume: Option<&str>) -> bool {
     let is_allowed = match selector {
         BackupSelector::Latest => true,
@@ -135,7 +145,7 @@ fn is_better_choice(other: &Backup, chosen: &Backup, selector: &BackupSelector, 
         BackupSelector::IdPrefix(_) => false,
     };
     let has_volume = volume.is_none_or(|volume| other.volumes.iter().any(|name| name == volume));
-    is_allowed && has_volume && other.replica == chosen.replica && other.time > chosen.time
+    is_allowed && has_volume && other.time > chosen.time
 }
 
 fn format_time(time: Timestamp) -> String {
@@ -200,6 +210,18 @@ mod tests {
         assert_eq!(count(backup(4), &[backup(2), backup(6)]), 0);
         assert_eq!(count(backup(4), &[]), 1);
         assert_eq!(count(Backup { replica: "db.2".into(), ..backup(8) }, &[backup(6)]), 0);
+    }
+
+    #[test]
+    fn a_job_is_the_same_replica_on_every_node_and_a_global_service_is_not() {
+        let of = |replica: &str, day| Backup { replica: replica.into(), ..backup(day) };
+        for (is_replicated_job, other, is_refused) in
+            [(true, "db.n2", true), (true, "db.1", false), (false, "db.n2", false)]
+        {
+            let unlisted = UnlistedBackups { is_replicated_job, ..on_other_node(of(other, 8)) };
+            let outcome = unlisted.require_best_choice(&[], &of("db.n1", 6), &BackupSelector::Latest, Some("data"));
+            assert_eq!(outcome.is_err(), is_refused, "{is_replicated_job} {other}");
+        }
     }
 
     #[test]
