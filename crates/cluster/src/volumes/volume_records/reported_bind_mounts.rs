@@ -1,6 +1,5 @@
 //! Records what a node reports about its bind mounts after a restore of the swarm.
 
-use crate::bind_mounts::has_any_of;
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::bind_mounts::BindMountUse;
@@ -23,7 +22,7 @@ pub(super) fn record_bind_mount_uses(store: &Store, cluster: &mut Cluster, node:
         let home = homes.replicas.entry(used.replica.clone()).or_insert_with(|| used.home.clone());
         // The machine has a new node id, and the report shows that it still has its disk.
         let has_rejoined = store.node(home.node.as_str()).is_none() && home.hostname == used.home.hostname;
-        if has_rejoined && has_any_of(&used.home, &home.directories) {
+        if has_rejoined && home.directories.all().any(|directory| used.home.directories.overlaps(directory)) {
             home.node = node.id.clone();
         }
         // The replica has started at its old home while this node was away. That start must not count as a choice.
