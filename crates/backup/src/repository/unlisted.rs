@@ -86,9 +86,12 @@ impl UnlistedBackups {
             return None;
         }
         let time = format_time(self.last_backup_at);
-        let of_bucket = format!("the bucket does not list the backup of {time}, which was removed or may appear later");
+        if self.is_bucket {
+            return Some(format!(
+                "the bucket does not list the backup of {time}, which was removed or may appear later"
+            ));
+        }
         self.describe_absent_nodes(&format!("the last backup, of {time},"), |_| true)
-            .or(self.is_bucket.then_some(of_bucket))
     }
 
     /// Says where a backup may be that is later than `chosen`, but not later than `second`, and that no node has listed.
