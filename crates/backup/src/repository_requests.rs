@@ -11,13 +11,15 @@ use crate::repository_access::{RepositoryAccess, repository_location, validate_l
 use crate::repository_check::nodes_that_read;
 use skep_jobs::record_job_outcome;
 use skep_manager::{ControlApi, backup_plan};
+use skep_model::backup_status::KnownDestination;
 use skep_model::id::NodeId;
 use skep_model::job_schedule::BackupStatus;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::{Service, ServiceMode};
 use skep_model::task::TaskState;
-use skep_model::{Error, Result, Timestamp};
-use skep_restic::{BackupList, BackupSelector};
+use skep_model::volume::Volume;
+use skep_model::{Error, ErrorKind, Result, Timestamp};
+use skep_restic::{Backup, BackupList, BackupSelector};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -88,15 +90,17 @@ async fn find_unlisted_backups(
 ) -> UnlistedBackups {
     let mut places = destinations_of_service(control, service).places;
     places.retain(|place| place.location == access.location);
+    let forgotten = if access.is_directory() { find_forgotten_places(control, service, &places) } else { Vec::new() };
     let mut unlisted = UnlistedBackups {
         is_bucket: places.iter().any(|place| place.node.is_empty()),
+        is_known_repository: places.iter().any(|place| repository_ids.contains(&place.id)),
         is_replicated_job: matches!(service.spec.mode, ServiceMode::ReplicatedJob { .. }),
         last_backup_at: service.backup.as_ref().map(time_of_last_backup).unwrap_or_default(),
         ..UnlistedBackups::default()
     };
     let is_up = |node: &NodeId| control.node(node.as_str()).is_ok_and(|node| node.status.state == NodeState::Ready);
     let is_listed = |node: &NodeId| listed.contains(node) && is_up(node);
-    for place in places.iter().filter(|place| !place.node.is_empty() && !is_listed(&place.node)) {
+    for place in places.iter().chain(&forgotten).filter(|place| !place.node.is_empty() && !is_listed(&place.node)) {
         let hostname = place.hostname.clone();
         if is_up(&place.node) {
             match access.run(control, &place.node, RepositoryAction::List).await {
@@ -104,6 +108,7 @@ async fn find_unlisted_backups(
                     unlisted.other_nodes.push(OtherNode { hostname, backups: report.backups });
                     continue;
                 }
+                Err(error) if error.kind == ErrorKind::NotFound && forgotten.contains(place) => continue,
                 Err(error) => tracing::debug!(%error, "cannot list the backups on a service's earlier node"),
             }
         }
@@ -111,6 +116,22 @@ async fn find_unlisted_backups(
         unlisted.absent_nodes.push(AbsentNode { hostname, has_own_repository });
     }
     unlisted
+}
+
+/// A service forgets its places when its destination is changed or removed, even for one deploy. Its volumes still know
+/// the node of their last backup, but not the directory.
+fn find_forgotten_places(control: &ControlApi, service: &Service, known: &[KnownDestination]) -> Vec<KnownDestination> {
+    let mut places: Vec<KnownDestination> = Vec::new();
+    for record in control.backup_volumes_grouped_by_slot(service).iter().flat_map(|slot| &slot.volumes) {
+        // A machine keeps its name when it joins again.
+        let is_same =
+            |place: &KnownDestination| place.node == record.backup_node || place.hostname == record.backup_hostname;
+        if !record.backup_node.is_empty() && !known.iter().chain(&places).any(is_same) {
+            let (node, hostname) = (record.backup_node.clone(), record.backup_hostname.clone());
+            places.push(KnownDestination { node, hostname, ..KnownDestination::default() });
+        }
+    }
+    places
 }
 
 /// `latest` also selects a backup that an identity has requested.
@@ -183,16 +204,16 @@ pub(crate) async fn restore_backup(
     let (access, service) = resolve(control, reference)?;
     let node = control.node(&reference.node)?;
     if let Some(service) = service {
-        Box::pin(ensure_no_newer_backup(control, &service, &access, &node, &request, &selector)).await?;
+        Box::pin(check_choice_of_backup(control, &service, &access, &node, &request, &selector)).await?;
     }
     let mut report = access.run(control, &node.id, RepositoryAction::Restore(request)).await?;
     let backup = report.backups.pop().ok_or_else(|| Error::internal("the node has not said what it has restored"))?;
     Ok(RestoreReport { backup, replaced_volume: report.replaced_volume })
 }
 
-/// Fails if `selector` would choose a later backup of the volume, were the directories of all nodes one repository, and
-/// the listing of a bucket complete.
-async fn ensure_no_newer_backup(
+/// Fails if `selector` chooses the backup of another replica, or would choose a later one, were the directories of all
+/// nodes one complete repository.
+async fn check_choice_of_backup(
     control: &ControlApi,
     service: &Service,
     access: &RepositoryAccess,
@@ -200,17 +221,48 @@ async fn ensure_no_newer_backup(
     request: &RestoreRequest,
     selector: &BackupSelector,
 ) -> Result<()> {
-    let places = destinations_of_service(control, service).places;
-    if matches!(selector, BackupSelector::IdPrefix(_)) || places.iter().all(|place| place.node == node.id) {
+    let is_id = matches!(selector, BackupSelector::IdPrefix(_));
+    if is_id && !request.replica.is_empty() {
         return Ok(());
     }
     let report = access.run(control, &node.id, RepositoryAction::List).await?;
     let list = BackupList { backups: report.backups, ..BackupList::default() };
     // The restore itself says why it cannot choose a backup.
     let Ok(chosen) = list.select(selector, &request.source_volume, &request.replica) else { return Ok(()) };
+    if request.replica.is_empty() {
+        require_own_replica(control, service, node, &request.volume, chosen)?;
+    }
+    if is_id {
+        return Ok(());
+    }
     let listed = [node.id.clone()].into();
     let unlisted = find_unlisted_backups(control, service, access, &listed, &[report.repository_id]).await;
     unlisted.require_best_choice(&list.backups, chosen, selector, Some(&request.source_volume))
+}
+
+/// Backups stay on a node when their volume moves, so its directory may hold only those of the replica that was there
+/// before. Restoring one would leave two replicas with the same data.
+fn require_own_replica(
+    control: &ControlApi,
+    service: &Service,
+    node: &Node,
+    volume: &str,
+    chosen: &Backup,
+) -> Result<()> {
+    let slots = control.backup_volumes_grouped_by_slot(service);
+    let is_target = |record: &Arc<Volume>| record.name == volume && record.node == node.id;
+    let users =
+        Vec::from_iter(slots.iter().filter(|slot| slot.volumes.iter().any(is_target)).map(|slot| &slot.slot_name));
+    let replica = &chosen.replica;
+    let is_elsewhere = !users.contains(&replica) && slots.iter().any(|slot| slot.slot_name == *replica);
+    match users.first().filter(|_| is_elsewhere) {
+        None => Ok(()),
+        Some(user) => Err(Error::conflict(format!(
+            "volume {volume} on node {} belongs to {user}, and backup {:.8} to {replica}: if the volume has moved, copy \
+             the repository from its earlier node. To give it that replica's data, add --replica {replica}",
+            node.description.hostname, chosen.id
+        ))),
+    }
 }
 
 /// Also returns the service, if `reference` names one.

@@ -10,6 +10,8 @@ pub(crate) struct UnlistedBackups {
     pub(crate) other_nodes: Vec<OtherNode>,
     pub(crate) absent_nodes: Vec<AbsentNode>,
     pub(crate) is_bucket: bool,
+    /// Whether the service has written backups to the listed repository.
+    pub(crate) is_known_repository: bool,
     pub(crate) is_replicated_job: bool,
     /// Unset if the service has been created again, and has made no backup since.
     pub(crate) last_backup_at: Timestamp,
@@ -91,7 +93,9 @@ impl UnlistedBackups {
                 "the bucket does not list the backup of {time}, which was removed or may appear later"
             ));
         }
+        let lost = format!("the repository lacks the last backup, of {time}: it was removed, or this is an older copy");
         self.describe_absent_nodes(&format!("the last backup, of {time},"), |_| true)
+            .or_else(|| self.is_known_repository.then_some(lost))
     }
 
     /// Says where a backup may be that is later than `chosen`, but not later than `second`, and that no node has listed.
@@ -255,6 +259,18 @@ mod tests {
     fn a_service_that_was_created_again_may_have_its_last_backup_on_an_absent_node() {
         assert_eq!(refused_choices(with_absent_node(true, Timestamp::NEVER)), ["latest", "3rd", "5th", "7th", "9th"]);
         assert_eq!(refused_choices(with_absent_node(false, Timestamp::NEVER)), ["latest", "7th", "9th"]);
+    }
+
+    #[test]
+    fn a_directory_that_has_lost_the_last_backup_has_no_latest_one() {
+        let directory = |is_known_repository, day| UnlistedBackups {
+            is_known_repository,
+            last_backup_at: backup(day).time,
+            ..UnlistedBackups::default()
+        };
+        assert_eq!(refused_choices(directory(true, 8)), ["latest", "7th", "9th"]);
+        assert_eq!(refused_choices(directory(true, 6)), [""; 0]);
+        assert_eq!(refused_choices(directory(false, 8)), [""; 0], "another repository is restored from as it is");
     }
 
     #[test]

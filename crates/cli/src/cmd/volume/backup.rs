@@ -270,8 +270,13 @@ async fn restore_from_repository(
     backup: &str,
 ) -> CommandResult<(VolumeLocation, Option<String>)> {
     let place = VolumeLocation::find(client, &flags.volume, flags.node.as_ref()).await?;
-    if let (Some(all), Some(from), Some(replica)) = (&place.swarm, &flags.from, &flags.replica) {
-        check_copy_belongs_to_replica(all, &flags.volume, from, replica)?;
+    if let (Some(all), Some(replica)) = (&place.swarm, &flags.replica) {
+        if let Some(from) = &flags.from {
+            check_copy_belongs_to_replica(all, &flags.volume, ("--from", from), replica)?;
+        }
+        if flags.node.is_none() {
+            check_copy_belongs_to_replica(all, &flags.volume, ("--node", &place.node_id), replica)?;
+        }
     }
     let request = BackupRestoreRequest {
         repository: flags.secrets.to_repository(&flags.file, &place.node_id),
@@ -289,14 +294,21 @@ async fn restore_from_repository(
 }
 
 /// Refuses to give one replica the data of another, which would leave two replicas with the same identity.
-fn check_copy_belongs_to_replica(all: &[VolumeCopyRow], volume: &str, from: &str, replica: &str) -> CommandResult {
+/// `node` has the copy that would be replaced, and `flag` chooses it.
+fn check_copy_belongs_to_replica(
+    all: &[VolumeCopyRow],
+    volume: &str,
+    (flag, node): (&str, &str),
+    replica: &str,
+) -> CommandResult {
     let in_use = current_volume_copies(all, volume);
-    let replaced = in_use.iter().find(|copy| copy.node_name() == from || copy.node_id() == from);
+    let replaced = in_use.iter().find(|copy| copy.node_name() == node || copy.node_id() == node);
     let own = in_use.iter().find(|copy| copy.last_user() == replica);
     match replaced.zip(own) {
         Some((replaced, own)) if replaced.last_user() != replica => Err(anyhow!(
-            "volume {volume} on node {from} belongs to {}, and that of {replica} is on node {}: correct --from or \
-             --replica",
+            "volume {volume} on node {} belongs to {}, and that of {replica} is on node {}: give that node with \
+             {flag}, or correct --replica",
+            replaced.node_name(),
             replaced.last_user(),
             own.node_name()
         )
@@ -356,9 +368,9 @@ mod tests {
             VolumeCopyRow(serde_json::from_value(row).unwrap())
         };
         let all = [copy("one", "db.1"), copy("two", "db.2")];
-        assert!(check_copy_belongs_to_replica(&all, "pg", "two", "db.2").is_ok());
-        assert!(check_copy_belongs_to_replica(&all, "pg", "two", "renamed.1").is_ok());
-        let refused = check_copy_belongs_to_replica(&all, "pg", "one", "db.2").unwrap_err().to_string();
+        assert!(check_copy_belongs_to_replica(&all, "pg", ("--from", "two"), "db.2").is_ok());
+        assert!(check_copy_belongs_to_replica(&all, "pg", ("--from", "two"), "renamed.1").is_ok());
+        let refused = check_copy_belongs_to_replica(&all, "pg", ("--from", "one"), "db.2").unwrap_err().to_string();
         assert!(refused.contains("belongs to db.1, and that of db.2 is on node two"), "{refused}");
     }
 }

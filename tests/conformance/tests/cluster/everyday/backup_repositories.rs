@@ -232,6 +232,47 @@ pub(super) fn latest_on_an_earlier_node(lab: &Lab) -> Result<()> {
     run(&skep, &format!("service restore --node h2 db {time_on_h2}")).map(drop)
 }
 
+pub(super) fn forgotten_and_lost_backups(lab: &Lab) -> Result<()> {
+    start_movable_service(lab)?;
+    let manager = lab.node(1);
+    let skep = own(manager);
+    for command in ["service backup db", "volume move data h2", "service backup db", "volume move data h1"] {
+        run(&skep, command)?;
+        settled(manager, "db", 1)?;
+    }
+    shell(manager, "mkdir /var/lib/other")?;
+    for destination in ["/var/lib/other", "/var/lib/backups"] {
+        run(&skep, &format!("service update -d --backup-to {destination} db"))?;
+    }
+    refused(&skep, "service restore db latest", "node h2 has a later backup")?;
+
+    shell(manager, &format!("cp -a {REPOSITORY} /var/lib/older"))?;
+    run(&skep, "service backup db")?;
+    shell(manager, &format!("rm -r {REPOSITORY} && mv /var/lib/older {REPOSITORY}"))?;
+    refused(&skep, "service restore db latest", "the repository lacks the last backup")?;
+    refused(&skep, "volume restore --backup latest --source-volume data copy db", "lacks the last backup")
+}
+
+/// The second replica's backups stay on the node to which the first one moves.
+pub(super) fn of_another_replica(lab: &Lab) -> Result<()> {
+    start_movable_service(lab)?;
+    let manager = lab.node(1);
+    let skep = own(manager);
+    run(&skep, "node update --availability pause h3")?;
+    run(&skep, "service update -d --replicas-max-per-node 1 --replicas 2 db")?;
+    settled(manager, "db", 2)?;
+    wait::until("both backups", || holds(run(&skep, "service backup db")?.contains("db.2")))?;
+    run(&skep, "node update --availability active h3")?;
+    for command in ["volume move --from h2 data h3", "volume move --from h1 data h2"] {
+        run(&skep, command)?;
+        settled(manager, "db", 2)?;
+    }
+    run(&skep, "service stop db")?;
+    let restore = "volume restore --force --node h2 --backup latest";
+    refused(&skep, &format!("{restore} data db"), "on node h2 belongs to db.1")?;
+    run(&skep, &format!("{restore} --replica db.2 data db")).map(drop)
+}
+
 pub(super) fn on_a_removed_node(lab: &Lab) -> Result<()> {
     start_movable_service(lab)?;
     let manager = lab.node(1);

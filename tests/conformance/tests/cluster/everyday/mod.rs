@@ -89,6 +89,16 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |lab| backup_repositories::latest_on_an_earlier_node(lab),
     ),
     scenario(
+        "everyday_repository_forgotten_or_lost",
+        || Options::for_test(2),
+        |lab| backup_repositories::forgotten_and_lost_backups(lab),
+    ),
+    scenario(
+        "everyday_repository_of_another_replica",
+        || Options::for_test(3),
+        |lab| backup_repositories::of_another_replica(lab),
+    ),
+    scenario(
         "everyday_repository_on_a_removed_node",
         || Options::for_test(2),
         |lab| backup_repositories::on_a_removed_node(lab),
