@@ -148,6 +148,10 @@ wire! {
     pub StackCheckResponse {
         networks: BTreeMap<String, String>,
         services: BTreeMap<String, String>,
+        /// For each accepted service, the names, by id, of the nodes on which a service of that name has used its bind
+        /// mounts. That service may have been removed, and the nodes may have left the swarm.
+        #[serde(skip_serializing_if = "is_default")]
+        bind_mount_nodes: BTreeMap<String, BTreeMap<String, String>>,
     }
 }
 

@@ -40,7 +40,11 @@ pub(crate) async fn check_stack(
             Err(error) => response.services.extend([describe((name, error))]),
         }
     }
+    let recorded = draft.services.iter().map(|spec| (spec.name.clone(), control.bind_mount_nodes(spec)));
+    response.bind_mount_nodes = recorded.collect();
     let problems = control.check_stack(draft, skep_os::now());
+    // A limited identity must learn nothing of a service that it may not have.
+    response.bind_mount_nodes.retain(|name, nodes| !nodes.is_empty() && !problems.services.contains_key(name));
     response.networks.extend(problems.networks.into_iter().map(describe));
     response.services.extend(problems.services.into_iter().map(describe));
     ok_json(&response)

@@ -220,7 +220,7 @@ impl PathPlan {
         deployed: &Deployed,
         flags: &ProjectDeployFlags,
     ) -> CommandResult {
-        // No question, because the client does not know where a removed stack has run, and the managers do.
+        // No question, because the managers return a removed stack to its node.
         let uneven = moved_directories::find_directory_of_some_nodes(client, stack, deployed, flags.prune).await?;
         print_warnings(uneven.as_slice());
         print_warnings(moved_directories::find_partner_left_behind(client, stack, deployed).await?.as_slice());

@@ -2,19 +2,23 @@
 
 use super::transfers::is_rerun_by_update;
 use super::{Deployed, predecessors_of};
+use crate::cmd::operation::is_unsupported;
 use crate::cmd::stack::list_objects::DeployedService;
 use crate::cmd::stack::server_directories::{
     fetch_used_nodes, measure_directory, survey_directory, written_directories,
 };
 use crate::{Client, CommandResult};
 use skep_api_types::node::Node;
+use skep_api_types::paths::stack_path;
+use skep_api_types::release::{StackCheckRequest, StackCheckResponse};
 use skep_api_types::service::ServiceSpec;
 use skep_compose::Stack;
 use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, are_nested, names_a_node};
 use skep_os::FileSurvey;
 use skep_rollout::specs::data_protection::{has_volumes_anywhere, host_path_of};
 use skep_rollout::specs::overlap::share_written_directory;
-use std::collections::BTreeSet;
+use skep_settings::STACK_LABEL;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A copy may get its times from another clock, or from an archive that rounds them.
 const COPY_TIME_TOLERANCE_S: i64 = 2;
@@ -34,8 +38,24 @@ pub(super) async fn find_move_away_from_data(
                 return Ok(Some(problem));
             }
         }
+        if !deployed.contains_key(&service.name)
+            && let Some(problem) = check_return(client, &service.spec).await?
+        {
+            return Ok(Some(problem));
+        }
     }
     if deployed.is_empty() { find_start_away_from_data(client, stack).await } else { Ok(None) }
+}
+
+/// Where a service has left the data of its directories.
+struct Origin<'a> {
+    service: &'a str,
+    directories: BTreeSet<&'a str>,
+    /// The ids or names of its nodes.
+    nodes: Vec<&'a str>,
+    /// Whether any other node with files counts too.
+    may_be_anywhere: bool,
+    is_writing: bool,
 }
 
 async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -> CommandResult<Option<String>> {
@@ -45,35 +65,72 @@ async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -
     let Some(to) = nodes.iter().find(|node| has_name(node, named)) else { return Ok(None) };
     let mut used = fetch_used_nodes(client, old).await?;
     used.retain(|id| nodes.iter().any(|node| node.id == *id));
-    let own_nodes = own_node_names(old, &nodes);
-    let removed = own_nodes.iter().find(|own| used.is_empty() && !nodes.iter().any(|node| has_name(node, own)));
-    if let Some((source, directory)) = removed.zip(directories.first()).filter(|_| !may_run_anywhere(new)) {
-        return Ok(Some(format!(
-            "Service {} belongs to node {source}, which is not in the swarm, so {directory} of node {} may be empty or \
-             outdated. If that machine still has the data, {REPLACE_COPY}.",
-            old.spec.name, to.description.hostname
-        )));
-    }
-    // No task tells the node of a service that is stopped, or whose node has joined again under a new id.
-    let is_own = |node: &Node| match used.is_empty() {
-        true => own_nodes.iter().any(|own| has_name(node, own)),
-        false => used.contains(&node.id),
-    };
-    // Without a constraint, any node with files counts, because the managers' record may be from a restored backup.
-    let may_be_anywhere = used.is_empty() && named_node(&old.spec).is_none();
     // After a restore of the swarm, the last task may be from before a move, and the named node has the newer data.
     let is_running = old.status.as_ref().is_some_and(|counts| counts.running_tasks > 0);
-    // Jobs and global services cannot be stopped, so the user could not avoid the question.
-    let is_writing = is_running && old.spec.mode.replicated.is_some() && !is_rerun_by_update(old);
-    let name = &old.spec.name;
+    let origin = Origin {
+        service: &old.spec.name,
+        directories,
+        // No task tells the node of a service that is stopped, or whose node has joined again under a new id.
+        nodes: if used.is_empty() { own_node_names(old, &nodes) } else { used.iter().map(String::as_str).collect() },
+        // Without a constraint, the managers' record may be from a restored backup.
+        may_be_anywhere: used.is_empty() && named_node(&old.spec).is_none(),
+        // Jobs and global services cannot be stopped, so the user could not avoid the question.
+        is_writing: is_running && old.spec.mode.replicated.is_some() && !is_rerun_by_update(old),
+    };
+    compare_with_origin(client, &origin, new, to, &nodes).await
+}
+
+/// Checks a service that is not deployed. If it was removed, the managers still know its node, also one that is down.
+async fn check_return(client: &Client, new: &ServiceSpec) -> CommandResult<Option<String>> {
+    let directories = written_directories(new);
+    let Some(named) = named_node(new).filter(|_| !directories.is_empty() && !may_run_anywhere(new)) else {
+        return Ok(None);
+    };
+    let recorded = fetch_recorded_nodes(client, new).await?;
+    let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
+    let Some(to) = nodes.iter().find(|node| has_name(node, named)) else { return Ok(None) };
+    let own = name_recorded_nodes(&recorded, &nodes);
+    if own.is_empty() {
+        return Ok(None);
+    }
+    let origin = Origin { service: &new.name, directories, nodes: own, may_be_anywhere: false, is_writing: false };
+    compare_with_origin(client, &origin, new, to, &nodes).await
+}
+
+async fn fetch_recorded_nodes(client: &Client, spec: &ServiceSpec) -> CommandResult<BTreeMap<String, String>> {
+    let Some(stack) = spec.labels.get(STACK_LABEL) else { return Ok(BTreeMap::new()) };
+    let request = StackCheckRequest { services: vec![spec.clone()], ..StackCheckRequest::default() };
+    match client.post_decoded::<StackCheckResponse>(&format!("{}/check", stack_path(stack)), &request).await {
+        Err(error) if is_unsupported(&error) => Ok(BTreeMap::new()),
+        response => Ok(response?.bind_mount_nodes.remove(&spec.name).unwrap_or_default()),
+    }
+}
+
+/// Describes what `new` would lack on the node `to`.
+async fn compare_with_origin(
+    client: &Client,
+    origin: &Origin<'_>,
+    new: &ServiceSpec,
+    to: &Node,
+    nodes: &[Node],
+) -> CommandResult<Option<String>> {
+    let name = origin.service;
     let target = &to.description.hostname;
-    for directory in directories {
+    let removed = origin.nodes.iter().find(|own| !nodes.iter().any(|node| has_name(node, own)));
+    if let Some((source, directory)) = removed.zip(origin.directories.first()).filter(|_| !may_run_anywhere(new)) {
+        return Ok(Some(format!(
+            "Service {name} belongs to node {source}, which is not in the swarm, so {directory} of node {target} may be \
+             empty or outdated. If that machine still has the data, {REPLACE_COPY}."
+        )));
+    }
+    let is_own = |node: &Node| origin.nodes.iter().any(|own| has_name(node, own));
+    for directory in &origin.directories {
         let Some(copy) = survey_directory(client, &to.id, directory).await? else { continue };
         // All nodes may share the directory.
         if copy.bytes > 0 && may_run_anywhere(new) {
             continue;
         }
-        for from in nodes.iter().filter(|node| node.id != to.id && (may_be_anywhere || is_own(node))) {
+        for from in nodes.iter().filter(|node| node.id != to.id && (origin.may_be_anywhere || is_own(node))) {
             let source = &from.description.hostname;
             let problem = match survey_directory(client, &from.id, directory).await? {
                 None if !is_own(from) => None,
@@ -83,7 +140,7 @@ async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -
                     "Service {name} last ran on node {source}, which does not say what it has in {directory}, so the \
                      copy on node {target} may be outdated. To keep the latest writes, {REPLACE_COPY}."
                 )),
-                Some(original) if is_writing && original.bytes > 0 && copy.bytes > 0 => Some(format!(
+                Some(original) if origin.is_writing && original.bytes > 0 && copy.bytes > 0 => Some(format!(
                     "Service {name} still runs on node {source}, so the copy of {directory} on node {target} may lack \
                      its latest writes. To keep those, run skep service stop {name}, {REPLACE_COPY}."
                 )),
@@ -97,13 +154,16 @@ async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -
     Ok(None)
 }
 
-/// Returns the ids of the nodes that have the service's directories, or the names of those that have left the swarm.
-/// The managers record none for some services, such as one with a standby; a constraint may still name its node.
+/// The managers record no node for some services, such as one with a standby; a constraint may still name it.
 fn own_node_names<'a>(service: &'a DeployedService, nodes: &[Node]) -> Vec<&'a str> {
-    let recorded = service.extensions.iter().flat_map(|extensions| &extensions.bind_mount_nodes);
+    let recorded = service.extensions.as_ref().map(|it| name_recorded_nodes(&it.bind_mount_nodes, nodes));
+    recorded.filter(|names| !names.is_empty()).unwrap_or_else(|| Vec::from_iter(named_node(&service.spec)))
+}
+
+/// Returns the ids of the `recorded` nodes, or the names of those that have left the swarm.
+fn name_recorded_nodes<'a>(recorded: &'a BTreeMap<String, String>, nodes: &[Node]) -> Vec<&'a str> {
     let is_member = |id: &str| nodes.iter().any(|node| node.id == id);
-    let names = Vec::from_iter(recorded.map(|(id, name)| if is_member(id) { id.as_str() } else { name.as_str() }));
-    if names.is_empty() { Vec::from_iter(named_node(&service.spec)) } else { names }
+    recorded.iter().map(|(id, name)| if is_member(id) { id.as_str() } else { name.as_str() }).collect()
 }
 
 /// Checks a stack that is new or was removed. Only the files on other nodes show where it may have run.
