@@ -4,7 +4,7 @@ use skep_api_types::service::{self as shared, BackupStatus, RequestVerdict, Serv
 use skep_model::Timestamp;
 use skep_model::job_schedule::{JobSchedule, ScheduledRun, ScheduledRunResult};
 use skep_model::request_watch::RequestOutcome;
-use skep_model::service::Service;
+use skep_model::service::{Service, ServiceMode};
 use std::collections::BTreeMap;
 
 /// Builds the `Skep` field of a service's JSON, which holds the state that Docker's API has no field for. Returns
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 pub(super) fn build_service_extensions(service: &Service, update_waiting: bool) -> Option<ServiceExtensions> {
     let extensions = ServiceExtensions {
         image_id: service.spec.task.container.image_pin.as_ref().map(|pin| pin.id.clone()),
-        schedule: service.schedule.as_ref().map(schedule_to_json),
+        schedule: service.schedule.as_ref().map(|schedule| schedule_to_json(service, schedule)),
         volume_nodes: service.homes.iter().map(|(volume, node)| (volume.clone(), node.to_string())).collect(),
         bind_mount_nodes: BTreeMap::new(),
         volume_risk: skep_manager::volumes::concurrent_write_risk_warning(service),
@@ -55,11 +55,12 @@ fn format_time(at: Timestamp) -> Option<String> {
     at.is_set().then(|| at.to_rfc3339())
 }
 
-fn schedule_to_json(schedule: &JobSchedule) -> shared::Schedule {
+fn schedule_to_json(service: &Service, schedule: &JobSchedule) -> shared::Schedule {
+    let is_paused = matches!(service.spec.mode, ServiceMode::ReplicatedJob { total_completions: 0, .. });
     shared::Schedule {
         pattern: schedule.pattern.clone(),
         zone: schedule.zone.clone(),
-        next: format_time(schedule.next),
+        next: format_time(schedule.next).filter(|_| !is_paused),
         queued: format_time(schedule.queued),
         runs: schedule.runs.iter().map(job_run_to_json).collect(),
     }

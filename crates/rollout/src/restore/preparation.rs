@@ -58,12 +58,20 @@ pub async fn prepare(
     progress_timeout: Duration,
 ) -> Result<Plan> {
     let name = &service.spec.name;
+    if service.spec.mode.replicated.is_none() {
+        return Err(Error::new(format!(
+            "{name} is not restored, because a job or a global service cannot be stopped for it. While no task uses the \
+             volumes ({}), run this for each: skep volume restore --force --backup {} VOLUME {name}",
+            backup.volumes.join(", "),
+            backup.short_id()
+        )));
+    }
     let copies: Vec<VolumeCopy> = session.get("/skep/volumes?all=1").await?;
     let targets = choose_targets(name, &backup, &copies, node)?;
     require_no_other_user(session, name, &targets, &copies).await?;
     check_targets(session, name, &backup, &targets).await?;
     warn_of_unmounted_volumes(session, &service.spec, &targets);
-    warn_of_down_node(session, name, &targets, &copies);
+    warn_of_absent_node(session, name, &targets, &copies);
     let plan = Plan {
         service_id: service.id.clone(),
         service_name: name.clone(),
@@ -138,17 +146,21 @@ async fn check_targets(
     Ok(())
 }
 
-/// A node is also down when only its daemon has stopped, and nothing can then stop its task.
-fn warn_of_down_node(session: &dyn Session, service: &str, targets: &[RestoreTarget], copies: &[VolumeCopy]) {
+/// A node is also down when only its daemon has stopped, and a removed one may be up. Nothing can then stop its task.
+fn warn_of_absent_node(session: &dyn Session, service: &str, targets: &[RestoreTarget], copies: &[VolumeCopy]) {
     let is_left = |copy: &&VolumeCopy| {
         let replaced = Placement::NewCopy { replaces: Some(copy.node_id.clone()) };
         targets.iter().any(|target| target.volume == copy.name && target.placement == replaced)
     };
-    if let Some(copy) = copies.iter().filter(is_left).find(|copy| copy.node_state.as_deref() == Some("down")) {
+    let state = copies.iter().filter(is_left).find_map(|copy| match copy.node_state.as_deref() {
+        None => Some((&copy.node, "was removed")),
+        Some("down") => Some((&copy.node, "is down")),
+        Some(_) => None,
+    });
+    if let Some((node, state)) = state {
         session.notify(format!(
-            "WARNING: node {} is down, so nothing stops {service} there. Switch that machine off: what it still writes \
-             stays in a stale copy",
-            copy.node
+            "WARNING: node {node} {state}, so nothing stops {service} there. Switch that machine off: what it still \
+             writes stays in a stale copy"
         ));
     }
 }

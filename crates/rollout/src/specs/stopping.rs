@@ -36,7 +36,7 @@ pub fn scale_spec_to_saved_replicas(name: &str, spec: &mut ServiceSpec) -> Resul
 fn replica_count(name: &str, spec: &ServiceSpec) -> Result<u64> {
     let Some(replicated) = &spec.mode.replicated else {
         return Err(Error::new(format!(
-            "{name}: only replicated services can be stopped and started. A global service runs wherever its constraints let it: add one that no node meets, as in 'skep service update --constraint-add node.hostname==none {name}'. A job ends by itself"
+            "{name}: only replicated services can be stopped and started. A global service runs wherever its constraints let it: add one that no node meets, as in 'skep service update --constraint-add node.hostname==none {name}'. A job ends by itself, and 'skep service scale {name}=0' pauses a scheduled one"
         )));
     };
     Ok(replicated.replicas.unwrap_or(1))

@@ -115,6 +115,13 @@ async fn print_run_logs(client: &Client, service: &Service, number: u64) -> Comm
     let mut tasks: Vec<Task> =
         client.get_decoded(&format!("/tasks{}", build_query_string(&[("filters", &encode_filters(&given)?)]))).await?;
     tasks.retain(|task| task.job_iteration.as_ref().is_some_and(|iteration| iteration.index == number));
+    if tasks.is_empty() && job_runs(service).iter().all(|run| run.number < number) {
+        return Err(anyhow!(
+            "service {0} has had no run {number}: skep service runs {0} lists them",
+            service.spec.name
+        )
+        .into());
+    }
     if tasks.is_empty() {
         let advice = "swarm update --task-history-limit sets how many are kept";
         return Err(anyhow!("run {number} has no tasks left: {advice}").into());

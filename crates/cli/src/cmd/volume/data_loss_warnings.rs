@@ -7,7 +7,8 @@ use crate::cmd::ask_confirmation;
 use crate::flags::{PruneFlags, RemoveFlags};
 use crate::{Client, CommandResult, terminal};
 use anyhow::anyhow;
-use skep_api_types::object_metadata::ObjectId;
+use skep_api_types::node::Node;
+use skep_api_types::service::Service;
 use skep_api_types::volume::{Volume, VolumeList};
 
 /// Whether to prompt the user. Both stdin and stdout must be terminals, so that scripts that capture the output are
@@ -88,34 +89,67 @@ fn describe_volume_copy(copy: &VolumeCopyRow) -> String {
     facts.into_iter().filter(|fact| !fact.is_empty()).collect::<Vec<_>>().join(", ")
 }
 
-/// Asks for confirmation before removing nodes that hold the latest data of a service's volume. Without a terminal,
-/// prints a warning instead of asking.
-pub(crate) async fn confirm_node_removal(client: &Client, nodes: &[String], force: bool) -> CommandResult {
-    let mut current = try_list_volume_copies(client).await?.unwrap_or_default();
-    current.retain(VolumeCopyRow::may_hold_newest_data);
-    let mut lines = String::new();
-    let mut has_standby = false;
-    for name in nodes.iter().filter(|_| !current.is_empty()) {
+/// Asks for confirmation before removing nodes that hold the latest data of a service. Without a terminal, prints a
+/// warning instead of asking.
+pub(crate) async fn confirm_node_removal(client: &Client, names: &[String], force: bool) -> CommandResult {
+    let mut nodes = Vec::new();
+    for name in names {
         // The removal itself reports a missing node.
-        let Ok(node) = client.get_decoded::<ObjectId>(&format!("/nodes/{}", encode_path_segment(name))).await else {
-            continue;
-        };
-        for copy in current.iter().filter(|copy| node.id == copy.node_id()) {
-            has_standby |= copy.has_complete_standby();
-            lines.push_str(&format!("\n  - {} on {} ({})", copy.name(), copy.node_name(), describe_volume_copy(copy)));
-        }
+        nodes.extend(client.get_decoded::<Node>(&format!("/nodes/{}", encode_path_segment(name))).await.ok());
     }
-    if lines.is_empty() {
+    if nodes.is_empty() {
         return Ok(());
     }
-    let failover = if has_standby { "\nskep volume failover SERVICE continues from a standby." } else { "" };
-    let warning = format!(
-        "The only current copy of these volumes leaves the swarm with its node:{lines}\nA service that stays with one \
-         of them waits until that machine joins again, or you restore or abandon the volume.{failover}"
-    );
+    let copies = try_list_volume_copies(client).await?.unwrap_or_default();
+    let services: Vec<Service> = client.get_decoded("/services").await?;
+    let mut parts = Vec::from_iter(describe_leaving_volumes(&nodes, &copies));
+    parts.extend(describe_leaving_directories(&nodes, &services));
+    if parts.is_empty() {
+        return Ok(());
+    }
+    for node in nodes.iter().filter(|node| force && node.status.state == "ready") {
+        parts.push(format!(
+            "Node {} is up, and its removal stops no task there. To end their writes, run skep swarm leave on it, or \
+             switch it off.",
+            node.description.hostname
+        ));
+    }
+    let warning = parts.join("\n");
     if !can_prompt(force) {
         eprintln!("WARNING: {warning}");
         return Ok(());
     }
     if ask_confirmation(false, &warning) { Ok(()) } else { Err(anyhow!("nothing was removed").into()) }
+}
+
+fn describe_leaving_volumes(nodes: &[Node], copies: &[VolumeCopyRow]) -> Option<String> {
+    let mut lines = String::new();
+    let mut has_standby = false;
+    for node in nodes {
+        for copy in copies.iter().filter(|copy| copy.may_hold_newest_data() && node.id == copy.node_id()) {
+            has_standby |= copy.has_complete_standby();
+            lines.push_str(&format!("\n  - {} on {} ({})", copy.name(), copy.node_name(), describe_volume_copy(copy)));
+        }
+    }
+    let failover = if has_standby { "\nskep volume failover SERVICE continues from a standby." } else { "" };
+    (!lines.is_empty()).then(|| format!(
+        "The only current copy of these volumes leaves the swarm with its node:{lines}\nA service that stays with one \
+         of them waits until that machine joins again, or you restore or abandon the volume.{failover}"
+    ))
+}
+
+fn describe_leaving_directories(nodes: &[Node], services: &[Service]) -> Option<String> {
+    let mut lines = String::new();
+    for node in nodes {
+        let is_there = |service: &&Service| {
+            service.extensions.as_ref().is_some_and(|it| it.bind_mount_nodes.contains_key(&node.id))
+        };
+        for service in services.iter().filter(is_there) {
+            lines.push_str(&format!("\n  - {} on {}", service.spec.name, node.description.hostname));
+        }
+    }
+    (!lines.is_empty()).then(|| format!(
+        "The directories that these services mount leave the swarm with their node:{lines}\nskep service why SERVICE \
+         says how to go on without it."
+    ))
 }

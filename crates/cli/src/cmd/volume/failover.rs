@@ -82,6 +82,9 @@ fn confirm(service: &str, lost: &[&Standby], force: bool) -> CommandResult {
         for problem in lost.iter().flat_map(|standby| &standby.problems) {
             eprintln!("WARNING: the standby has a problem: {problem}");
         }
+        for standby in lost.iter().filter(|standby| !standby.is_primary_connected && !standby.has_lease) {
+            eprintln!("WARNING: {}", describe_fencing(standby));
+        }
         return Ok(());
     }
     if !terminal::input_is_terminal() {
@@ -93,15 +96,9 @@ fn confirm(service: &str, lost: &[&Standby], force: bool) -> CommandResult {
 }
 
 fn describe_consequences(standby: &Standby) -> String {
-    let Standby { primary, node, .. } = standby;
+    let node = &standby.node;
     let snapshot = standby.snapshot.clone().unwrap_or_default();
-    let fencing = match standby.has_lease {
-        _ if standby.is_primary_connected => format!("What is left on node {primary} is kept as an old copy."),
-        true => format!("The task on node {primary} stops when its lease expires."),
-        false => format!(
-            "Nothing stops the task on node {primary}: make sure that this node is off. What it wrote after it was marked Down is lost too."
-        ),
-    };
+    let fencing = describe_fencing(standby);
     let problems: String =
         standby.problems.iter().map(|problem| format!("\nThe standby has a problem: {problem}")).collect();
     format!(
@@ -110,6 +107,18 @@ fn describe_consequences(standby: &Standby) -> String {
         format_time(&snapshot.taken_at),
         format_loss(snapshot.lost_seconds)
     )
+}
+
+fn describe_fencing(standby: &Standby) -> String {
+    let primary = &standby.primary;
+    match standby.has_lease {
+        _ if standby.is_primary_connected => format!("What is left on node {primary} is kept as an old copy."),
+        true => format!("The task on node {primary} stops when its lease expires."),
+        false => format!(
+            "Nothing stops the task on node {primary}: make sure that this node is off. What it wrote after it was \
+             marked Down is lost too."
+        ),
+    }
 }
 
 fn format_loss(seconds: f64) -> String {

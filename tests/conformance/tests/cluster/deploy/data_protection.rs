@@ -1,7 +1,7 @@
 //! What releases, rollbacks and restores do to backups, standbys and bind mounts.
 
 use super::Project;
-use crate::everyday::common::{form, run, shell};
+use crate::everyday::common::{form, holds, run, shell};
 use anyhow::{Context, Result, ensure};
 use skep_conformance::{Lab, wait};
 
@@ -282,8 +282,11 @@ pub(super) fn move_with_a_job(lab: &Lab) -> Result<()> {
     // Only the managers' record tells where the data is.
     project.write("compose.yaml", &compose("h2").replace("node.hostname==h2", ""))?;
     project.succeeds("deploy", &[])?;
-    project.succeeds("node rm --force h2", &[])?;
+    project.succeeds("node rm --force h2", &["shop_db on h2", "its removal stops no task there"])?;
     project.write("compose.yaml", &compose("h1"))?;
+    project.fails("deploy", &["belongs to node h2, which is not in the swarm"])?;
+    project.succeeds("stack rm shop", &[])?;
+    wait::until("the removal", || holds(run(lab.node(1), "service ls --quiet")?.is_empty()))?;
     project.fails("deploy", &["belongs to node h2, which is not in the swarm"])?;
     run(lab.node(2), "swarm leave --force")?;
     let token = run(lab.node(1), "swarm join-token --quiet worker")?;
