@@ -38,6 +38,12 @@ pub(crate) fn stays_with_bind_mounts(spec: &ServiceSpec) -> bool {
     is_tied(spec) && !has_standby(spec)
 }
 
+/// Whether the service lacks the label, and nothing else says that it may run anywhere. `stack deploy` and the client
+/// of 0.4 drop that label without knowing it.
+pub(crate) fn is_undecided(spec: &ServiceSpec) -> bool {
+    parse_bind_mount_policy(&spec.labels) == Ok(None) && !may_run_anywhere(spec) && !has_standby(spec)
+}
+
 fn is_tied(spec: &ServiceSpec) -> bool {
     parse_bind_mount_policy(&spec.labels) == Ok(Some(true))
         && !may_run_anywhere(spec)

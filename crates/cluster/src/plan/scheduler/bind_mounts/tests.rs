@@ -153,6 +153,23 @@ fn a_constraint_that_names_no_node_moves_nothing() {
 }
 
 #[test]
+fn a_service_that_regains_the_label_returns_to_where_it_has_run_last() {
+    for last_node in ["n2", "n3"] {
+        let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+        world.update_service(&id, |spec| {
+            spec.labels.remove(BIND_MOUNTS_LABEL);
+            spec.task.placement.constraints = vec![format!("node.hostname=={last_node}")];
+        });
+        assert_eq!(world.run_and_get_slot_nodes(&id), [last_node]);
+        world.create_service(constrained_to_node(replicated_spec("more", 4), last_node));
+        world.remove_service(&id);
+        world.run_with_volumes_until_idle();
+        let id = world.create_service(app("db", &["/srv/data"]));
+        assert_eq!(world.run_and_get_slot_nodes(&id), [last_node]);
+    }
+}
+
+#[test]
 fn naming_an_excluded_home_is_no_move_and_the_warning_names_the_way_out() {
     let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
     world.update_service(&id, |spec| spec.task.placement.constraints.push("node.labels.disk==ssd".into()));
