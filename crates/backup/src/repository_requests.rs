@@ -20,7 +20,7 @@ use skep_model::task::TaskState;
 use skep_model::volume::Volume;
 use skep_model::{Error, ErrorKind, Result, Timestamp};
 use skep_restic::{Backup, BackupList, BackupSelector};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(crate) async fn list_backups(
@@ -98,6 +98,9 @@ async fn find_unlisted_backups(
         last_backup_at: service.backup.as_ref().map(time_of_last_backup).unwrap_or_default(),
         ..UnlistedBackups::default()
     };
+    if access.is_directory() && (places.is_empty() || unlisted.is_known_repository) {
+        unlisted.last_backups_by_replica = find_last_backups_by_replica(control, service);
+    }
     let is_up = |node: &NodeId| control.node(node.as_str()).is_ok_and(|node| node.status.state == NodeState::Ready);
     let is_listed = |node: &NodeId| listed.contains(node) && is_up(node);
     for place in places.iter().chain(&forgotten).filter(|place| !place.node.is_empty() && !is_listed(&place.node)) {
@@ -132,6 +135,18 @@ fn find_forgotten_places(control: &ControlApi, service: &Service, known: &[Known
         }
     }
     places
+}
+
+fn find_last_backups_by_replica(control: &ControlApi, service: &Service) -> BTreeMap<String, Timestamp> {
+    // A backup by hand has no node, and another service that uses the volume may have its own repository.
+    let is_own = |record: &&Arc<Volume>| !record.backup_node.is_empty() && record.users.len() == 1;
+    let slots = control.backup_volumes_grouped_by_slot(service).into_iter();
+    slots
+        .filter_map(|slot| {
+            let at = slot.volumes.iter().filter(is_own).map(|record| record.backed_up_at).max()?;
+            Some((slot.slot_name, at))
+        })
+        .collect()
 }
 
 /// `latest` also selects a backup that an identity has requested.

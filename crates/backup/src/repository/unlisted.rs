@@ -3,6 +3,7 @@
 
 use skep_model::{Error, Result, Timestamp};
 use skep_restic::{Backup, BackupSelector};
+use std::collections::BTreeMap;
 
 /// What is known about a service's backups besides those of one listing.
 #[derive(Debug, Default)]
@@ -15,6 +16,8 @@ pub(crate) struct UnlistedBackups {
     pub(crate) is_replicated_job: bool,
     /// Unset if the service has been created again, and has made no backup since.
     pub(crate) last_backup_at: Timestamp,
+    /// The time of each replica's last backup to a directory. Its volumes keep that when the service is removed.
+    pub(crate) last_backups_by_replica: BTreeMap<String, Timestamp>,
 }
 
 /// A node that has listed the backups in its own directory.
@@ -43,13 +46,16 @@ impl UnlistedBackups {
         volume: Option<&str>,
     ) -> Result<()> {
         let mut reasons = self.describe_nodes_with(|other| {
-            self.is_same_replica(other, chosen) && is_better_choice(other, chosen, selector, volume)
+            self.is_same_replica(&other.replica, &chosen.replica) && is_better_choice(other, chosen, selector, volume)
         });
         reasons.extend(match selector {
             BackupSelector::Latest => self.describe_last_backup(listed),
             BackupSelector::NotAfter(second) => self.describe_gap(listed, chosen, *second),
             BackupSelector::IdPrefix(_) => None,
         });
+        if reasons.is_empty() {
+            reasons.extend(self.describe_missing_backup(listed, &chosen.replica, selector));
+        }
         if reasons.is_empty() {
             return Ok(());
         }
@@ -64,7 +70,7 @@ impl UnlistedBackups {
     /// Says where a replica of `listed` has, or may have, a later backup. `listed` has the oldest first.
     pub(crate) fn describe_later_backups(&self, listed: &[Backup]) -> Vec<String> {
         let mut messages = self.describe_nodes_with(|other| {
-            let newest = listed.iter().rfind(|backup| self.is_same_replica(backup, other));
+            let newest = listed.iter().rfind(|backup| self.is_same_replica(&backup.replica, &other.replica));
             newest.map_or(listed.is_empty(), |newest| other.time > newest.time)
         });
         messages.extend(self.describe_last_backup(listed));
@@ -115,6 +121,26 @@ impl UnlistedBackups {
         })
     }
 
+    /// Says that no node has listed the last backup of `replica`, if `selector` asks for more than they have.
+    fn describe_missing_backup(&self, listed: &[Backup], replica: &str, selector: &BackupSelector) -> Option<String> {
+        let (_, at) = self.last_backups_by_replica.iter().find(|(name, _)| self.is_same_replica(name, replica))?;
+        let all = listed.iter().chain(self.other_nodes.iter().flat_map(|node| &node.backups));
+        let own = all.filter(|backup| self.is_same_replica(&backup.replica, replica));
+        let newest = own.map(|backup| backup.time.as_secs()).max()?;
+        let wanted = match selector {
+            BackupSelector::Latest => at.as_secs(),
+            BackupSelector::NotAfter(second) => at.as_secs().min(*second),
+            BackupSelector::IdPrefix(_) => return None,
+        };
+        (newest < wanted).then(|| {
+            format!(
+                "the repository lacks the last backup of {replica}, of {}: it was removed, or written to another \
+                 destination",
+                format_time(*at)
+            )
+        })
+    }
+
     /// Names the nodes that have, or may have, backups which `listed` lacks.
     pub(crate) fn describe_all(&self, listed: &[Backup]) -> Vec<String> {
         let is_unlisted = |backup: &Backup| listed.iter().all(|known| known.id != backup.id);
@@ -133,10 +159,10 @@ impl UnlistedBackups {
     }
 
     /// The first replica of a job has no number, and is named after the node that it is on at the time.
-    fn is_same_replica(&self, one: &Backup, other: &Backup) -> bool {
+    fn is_same_replica(&self, one: &str, other: &str) -> bool {
         let has_no_number =
-            |backup: &Backup| backup.replica.rsplit_once('.').is_some_and(|(_, end)| end.parse::<u64>().is_err());
-        one.replica == other.replica || (self.is_replicated_job && has_no_number(one) && has_no_number(other))
+            |replica: &str| replica.rsplit_once('.').is_some_and(|(_, end)| end.parse::<u64>().is_err());
+        one == other || (self.is_replicated_job && has_no_number(one) && has_no_number(other))
     }
 
     fn is_last(&self, backup: &Backup) -> bool {
@@ -271,6 +297,17 @@ mod tests {
         assert_eq!(refused_choices(directory(true, 8)), ["latest", "7th", "9th"]);
         assert_eq!(refused_choices(directory(true, 6)), [""; 0]);
         assert_eq!(refused_choices(directory(false, 8)), [""; 0], "another repository is restored from as it is");
+    }
+
+    #[test]
+    fn a_replica_has_no_latest_backup_if_its_own_last_one_is_missing() {
+        let expecting = |replica: &str, day| UnlistedBackups {
+            last_backups_by_replica: [(replica.to_owned(), backup(day).time)].into(),
+            ..UnlistedBackups::default()
+        };
+        assert_eq!(refused_choices(expecting("db.1", 8)), ["latest", "7th", "9th"]);
+        assert_eq!(refused_choices(expecting("db.1", 6)), [""; 0]);
+        assert_eq!(refused_choices(expecting("db.2", 8)), [""; 0]);
     }
 
     #[test]

@@ -250,7 +250,12 @@ pub(super) fn forgotten_and_lost_backups(lab: &Lab) -> Result<()> {
     run(&skep, "service backup db")?;
     shell(manager, &format!("rm -r {REPOSITORY} && mv /var/lib/older {REPOSITORY}"))?;
     refused(&skep, "service restore db latest", "the repository lacks the last backup")?;
-    refused(&skep, "volume restore --backup latest --source-volume data copy db", "lacks the last backup")
+    refused(&skep, "volume restore --backup latest --source-volume data copy db", "lacks the last backup")?;
+
+    for command in ["update -d --backup-to /var/lib/other", "backup", "update -d --backup-to /var/lib/backups"] {
+        run(&skep, &format!("service {command} db"))?;
+    }
+    refused(&skep, "service restore db latest", "or written to another destination")
 }
 
 /// The second replica's backups stay on the node to which the first one moves.
