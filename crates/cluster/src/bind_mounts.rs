@@ -109,6 +109,15 @@ pub(crate) fn find_home<'a>(store: &'a Store, task: &Task) -> Option<&'a BindMou
     has_any_of(home, &data_directories(&task.spec)).then_some(home)
 }
 
+/// Whether a task is on another node than its replica's home, although the service may and must run there. An update
+/// that lacked the label can leave such a task behind.
+pub(crate) fn has_strayed(store: &Store, service: &Service, task: &Task) -> bool {
+    let home = find_home(store, task).filter(|home| home.node != task.node_id);
+    let node = home.and_then(|home| store.node(home.node.as_str()));
+    node.is_some_and(|node| node_satisfies_placement(&service.spec.task.placement, node))
+        && stays_with_bind_mounts(&service.spec)
+}
+
 /// Finds the home of a task's replica if the service's constraints exclude that node, and name no other to move it to.
 /// No new task of the replica can then start anywhere.
 pub(crate) fn find_excluded_home<'a>(store: &'a Store, service: &Service, task: &Task) -> Option<&'a BindMountHome> {
@@ -221,7 +230,9 @@ pub(crate) fn allows_last_node_before_restore(store: &Store, spec: &ServiceSpec)
 
 /// Warns if the constraints of `spec` take a replica away from a directory to which it has written.
 fn move_warning(store: &Store, spec: &ServiceSpec) -> Option<String> {
-    if !stays_with_bind_mounts(spec) || !names_one_node(&spec.task.placement) {
+    let is_named = names_one_node(&spec.task.placement);
+    // Without the label, any constraint moves a replica.
+    if !(is_undecided(spec) || (is_named && stays_with_bind_mounts(spec))) {
         return None;
     }
     let count = if let ServiceMode::Replicated { replicas } = spec.mode { replicas.max(1) } else { 1 };
@@ -235,7 +246,7 @@ fn move_warning(store: &Store, spec: &ServiceSpec) -> Option<String> {
         return None;
     }
     let directory = data_directories(&spec.task).written.into_iter().find(|it| home.directories.overlaps(it))?;
-    if is_excluded_without_move(&spec.task.placement, store.node(home.node.as_str())?) {
+    if is_named && is_excluded_without_move(&spec.task.placement, store.node(home.node.as_str())?) {
         return Some(format!(
             "service {} has its data in {directory} on node {}, which another of its constraints excludes, so no new \
              task can start: remove that one with --constraint-rm, or change the node's role or labels",
@@ -270,8 +281,12 @@ pub(crate) fn data_loss_warning(store: &Store, spec: &ServiceSpec) -> Option<Str
         let old = store.nodes().find(|node| is_too_old(node))?;
         format!("Manager {} ignores the label {BIND_MOUNTS_LABEL}: upgrade it.", old.description.hostname)
     } else {
+        let last_use = match present_homes(store, spec)[..] {
+            [home] => format!("The data is on node {}. ", home.hostname),
+            _ => String::new(),
+        };
         format!(
-            "Use a named volume, or set the label {BIND_MOUNTS_LABEL} to stay, or to anywhere if all nodes share that \
+            "{last_use}Use a named volume, or set the label {BIND_MOUNTS_LABEL} to stay, or to anywhere if all nodes share that \
              directory."
         )
     };
