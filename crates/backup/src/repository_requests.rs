@@ -218,12 +218,22 @@ pub(crate) async fn restore_backup(
     }
     let (access, service) = resolve(control, reference)?;
     let node = control.node(&reference.node)?;
+    let request = RestoreRequest { replica: with_node_id(control, &request.replica), ..request };
     if let Some(service) = service {
         Box::pin(check_choice_of_backup(control, &service, &access, &node, &request, &selector)).await?;
     }
     let mut report = access.run(control, &node.id, RepositoryAction::Restore(request)).await?;
     let backup = report.backups.pop().ok_or_else(|| Error::internal("the node has not said what it has restored"))?;
     Ok(RestoreReport { backup, replaced_volume: report.replaced_volume })
+}
+
+/// A replica without a number is named after its node's ID. Messages show the node's name instead, so users give that.
+fn with_node_id(control: &ControlApi, replica: &str) -> String {
+    let by_name = replica.split_once('.').and_then(|(service, host)| {
+        let node = control.node(host).ok().filter(|node| node.description.hostname == host)?;
+        host.parse::<u64>().is_err().then(|| format!("{service}.{}", node.id))
+    });
+    by_name.unwrap_or_else(|| replica.to_owned())
 }
 
 /// Fails if `selector` chooses the backup of another replica, or would choose a later one, were the directories of all

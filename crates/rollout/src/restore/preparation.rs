@@ -1,6 +1,6 @@
 //! Makes the plan of a restore. Changes nothing.
 
-use super::targets::{Placement, RestoreTarget, choose_targets};
+use super::targets::{Placement, RestoreTarget, choose_targets, volumes_not_in_backup};
 use super::{Plan, ServiceState};
 use crate::requests::service_path;
 use crate::specs::stopping::scale_spec_to_zero;
@@ -71,6 +71,13 @@ pub async fn prepare(
     require_no_other_user(session, name, &targets, &copies).await?;
     check_targets(session, name, &backup, &targets).await?;
     warn_of_unmounted_volumes(session, &service.spec, &targets);
+    for volume in volumes_not_in_backup(&service.spec, &backup, &copies) {
+        session.notify(format!(
+            "WARNING: backup {} lacks volume {volume}, which keeps its present content. It may not match the restored \
+             volumes",
+            backup.short_id()
+        ));
+    }
     warn_of_absent_node(session, name, &targets, &copies);
     let plan = Plan {
         service_id: service.id.clone(),

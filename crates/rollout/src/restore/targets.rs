@@ -3,8 +3,9 @@
 use crate::{Error, Result};
 use serde::{Deserialize, Serialize};
 use skep_api_types::node::Node;
-use skep_api_types::service::RepositoryBackup;
+use skep_api_types::service::{RepositoryBackup, ServiceSpec};
 use skep_api_types::volume::VolumeCopy;
+use std::collections::BTreeSet;
 
 /// Where one volume of a backup is written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +57,21 @@ pub(super) fn choose_targets(
         }
     };
     backup.volumes.iter().map(choose).collect()
+}
+
+/// Lists the volumes to which the backup's replica writes now, and which the backup lacks.
+pub(super) fn volumes_not_in_backup<'a>(
+    spec: &ServiceSpec,
+    backup: &RepositoryBackup,
+    copies: &'a [VolumeCopy],
+) -> BTreeSet<&'a str> {
+    let is_written = |copy: &&VolumeCopy| {
+        let mut mounts = spec.task_template.mounts().iter().filter(|mount| !mount.read_only);
+        // A template gives each replica its own volume.
+        mounts.any(|it| it.source == copy.name || (it.source.contains("{{") && copy.last_user == backup.replica))
+    };
+    let used = copies.iter().filter(|copy| is_chosen(copy) && copy.services.contains(&spec.name)).filter(is_written);
+    used.filter(|copy| !backup.volumes.contains(&copy.name)).map(|copy| copy.name.as_str()).collect()
 }
 
 /// Finds the copy of `volume` that `replica` uses or waits for.

@@ -258,6 +258,26 @@ pub(super) fn forgotten_and_lost_backups(lab: &Lab) -> Result<()> {
     refused(&skep, "service restore db latest", "or written to another destination")
 }
 
+pub(super) fn from_before_a_volume_and_of_a_global_service(lab: &Lab) -> Result<()> {
+    start_movable_service(lab)?;
+    let manager = lab.node(1);
+    let skep = own(manager);
+    run(&skep, "service backup db")?;
+    run(&skep, "service update --mount-add src=wal,dst=/wal --mount-add src=fonts,dst=/fonts,ro db")?;
+    let said = warnings(manager, &["service", "restore", "db", "latest"])?;
+    ensure!(said.contains("lacks volume wal") && said.matches("lacks volume").count() == 1, "{said}");
+
+    let plan = "--backup @yearly --backup-to /var/lib/backups --backup-password-secret key";
+    let flags = "--no-resolve-image --mode global --mount src=spool,dst=/spool";
+    run(&skep, &format!("service create --name agent {flags} {plan} busybox sleep 1000"))?;
+    in_volume(manager, "spool", "touch row")?;
+    run(&skep, "service backup agent")?;
+    let restore = "volume restore --backup latest --source-volume spool --replica";
+    refused(&skep, &format!("{restore} agent.1 copy agent"), "choose from [agent.h1]")?;
+    run(&skep, &format!("{restore} agent.h1 copy agent"))?;
+    in_volume(manager, "copy", "test -e row").map(drop)
+}
+
 /// The second replica's backups stay on the node to which the first one moves.
 pub(super) fn of_another_replica(lab: &Lab) -> Result<()> {
     start_movable_service(lab)?;

@@ -94,6 +94,11 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |lab| backup_repositories::forgotten_and_lost_backups(lab),
     ),
     scenario(
+        "everyday_repository_added_volume_and_global_service",
+        || Options::for_test(1),
+        |lab| backup_repositories::from_before_a_volume_and_of_a_global_service(lab),
+    ),
+    scenario(
         "everyday_repository_of_another_replica",
         || Options::for_test(3),
         |lab| backup_repositories::of_another_replica(lab),
