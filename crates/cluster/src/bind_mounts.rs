@@ -38,12 +38,6 @@ pub(crate) fn stays_with_bind_mounts(spec: &ServiceSpec) -> bool {
     is_tied(spec) && !has_standby(spec)
 }
 
-/// Whether the service lacks the label, and nothing else says that it may run anywhere. `stack deploy` and the client
-/// of 0.4 drop that label without knowing it.
-pub(crate) fn is_undecided(spec: &ServiceSpec) -> bool {
-    parse_bind_mount_policy(&spec.labels) == Ok(None) && !may_run_anywhere(spec) && !has_standby(spec)
-}
-
 fn is_tied(spec: &ServiceSpec) -> bool {
     parse_bind_mount_policy(&spec.labels) == Ok(Some(true))
         && !may_run_anywhere(spec)
@@ -107,15 +101,6 @@ pub(crate) fn find_home<'a>(store: &'a Store, task: &Task) -> Option<&'a BindMou
     let service = store.service(task.service_id.as_str())?;
     let home = find_last_home(store, service, task)?;
     has_any_of(home, &data_directories(&task.spec)).then_some(home)
-}
-
-/// Whether a task is on another node than its replica's home, although the service may and must run there. An update
-/// that lacked the label can leave such a task behind.
-pub(crate) fn has_strayed(store: &Store, service: &Service, task: &Task) -> bool {
-    let home = find_home(store, task).filter(|home| home.node != task.node_id);
-    let node = home.and_then(|home| store.node(home.node.as_str()));
-    node.is_some_and(|node| node_satisfies_placement(&service.spec.task.placement, node))
-        && stays_with_bind_mounts(&service.spec)
 }
 
 /// Finds the home of a task's replica if the service's constraints exclude that node, and name no other to move it to.
@@ -230,9 +215,7 @@ pub(crate) fn allows_last_node_before_restore(store: &Store, spec: &ServiceSpec)
 
 /// Warns if the constraints of `spec` take a replica away from a directory to which it has written.
 fn move_warning(store: &Store, spec: &ServiceSpec) -> Option<String> {
-    let is_named = names_one_node(&spec.task.placement);
-    // Without the label, any constraint moves a replica.
-    if !(is_undecided(spec) || (is_named && stays_with_bind_mounts(spec))) {
+    if !stays_with_bind_mounts(spec) || !names_one_node(&spec.task.placement) {
         return None;
     }
     let count = if let ServiceMode::Replicated { replicas } = spec.mode { replicas.max(1) } else { 1 };
@@ -246,7 +229,7 @@ fn move_warning(store: &Store, spec: &ServiceSpec) -> Option<String> {
         return None;
     }
     let directory = data_directories(&spec.task).written.into_iter().find(|it| home.directories.overlaps(it))?;
-    if is_named && is_excluded_without_move(&spec.task.placement, store.node(home.node.as_str())?) {
+    if is_excluded_without_move(&spec.task.placement, store.node(home.node.as_str())?) {
         return Some(format!(
             "service {} has its data in {directory} on node {}, which another of its constraints excludes, so no new \
              task can start: remove that one with --constraint-rm, or change the node's role or labels",
@@ -281,12 +264,8 @@ pub(crate) fn data_loss_warning(store: &Store, spec: &ServiceSpec) -> Option<Str
         let old = store.nodes().find(|node| is_too_old(node))?;
         format!("Manager {} ignores the label {BIND_MOUNTS_LABEL}: upgrade it.", old.description.hostname)
     } else {
-        let last_use = match present_homes(store, spec)[..] {
-            [home] => format!("The data is on node {}. ", home.hostname),
-            _ => String::new(),
-        };
         format!(
-            "{last_use}Use a named volume, or set the label {BIND_MOUNTS_LABEL} to stay, or to anywhere if all nodes share that \
+            "Use a named volume, or set the label {BIND_MOUNTS_LABEL} to stay, or to anywhere if all nodes share that \
              directory."
         )
     };
@@ -296,10 +275,26 @@ pub(crate) fn data_loss_warning(store: &Store, spec: &ServiceSpec) -> Option<Str
     ))
 }
 
-/// Returns [`data_loss_warning`] for a request, unless it only scales the service `before`, or else [`move_warning`].
+/// Warns if a removed service of this name has written to a directory, and the new one writes to others instead.
+fn other_directory_warning(store: &Store, spec: &ServiceSpec) -> Option<String> {
+    let home = homes_of_service(store, &spec.name)?.replicas.get("1")?;
+    let directories = data_directories(&spec.task);
+    let earlier = home.directories.written.iter().find(|earlier| !directories.overlaps(earlier))?;
+    let new = directories.written.iter().find(|new| !home.directories.overlaps(new))?;
+    Some(format!(
+        "service {} has written to {earlier} on node {} before it was removed, and now mounts {new} instead. Unless \
+         you have moved that data, it starts without it: correct the path",
+        spec.name, home.hostname
+    ))
+}
+
+/// Returns the most important warning about the bind mounts of a service that a request creates or updates.
 pub fn bind_mount_warning(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> Option<String> {
     let only_scales = before.is_some_and(|before| before.spec.task == spec.task && before.spec.mode != spec.mode);
     // The API warns of volumes with `o=bind`, because it also knows those that exist on the node.
     let has_bind_mount = spec.task.container.mounts.iter().any(|mount| mount.kind == MountKind::Bind);
-    data_loss_warning(store, spec).filter(|_| has_bind_mount && !only_scales).or_else(|| move_warning(store, spec))
+    let of_new_service = other_directory_warning(store, spec).filter(|_| before.is_none());
+    of_new_service
+        .or_else(|| data_loss_warning(store, spec).filter(|_| has_bind_mount && !only_scales))
+        .or_else(|| move_warning(store, spec))
 }

@@ -19,6 +19,7 @@ pub(crate) mod forks;
 pub(crate) mod identities;
 mod image_platforms;
 pub(crate) mod images;
+mod kept_bind_mount_tie;
 pub(crate) mod local_volume_backups;
 mod log_subject;
 pub(crate) mod networks;

@@ -1,6 +1,7 @@
 //! `/services` and `/tasks`.
 
 use super::data_loss_warnings::collect_data_loss_warnings;
+use super::kept_bind_mount_tie::keep_bind_mount_tie;
 use super::removed_labels_warning::removed_skep_labels_warning;
 use super::service_backups;
 use crate::backend::ApiBackend;
@@ -114,6 +115,8 @@ async fn resolve_image_and_collect_warnings(
     should_resolve: bool,
 ) -> Result<Vec<String>> {
     let before = present.map(|present| &present.spec);
+    let has_home = !control.bind_mount_nodes(spec).is_empty();
+    let tie_warning = keep_bind_mount_tie(spec, before, has_home);
     let certificate_warnings = Box::pin(validation::check_service(control, spec, before)).await?;
     spec.followed_nodes = control.resolve_follow_tag_node_ids(spec, before)?;
     let container = &spec.task.container;
@@ -125,6 +128,7 @@ async fn resolve_image_and_collect_warnings(
     all.extend(pinned.warning_for_user(&container.image));
     all.extend(image_mount_warnings(backend, control, spec, before).await);
     all.extend(certificate_warnings);
+    all.extend(tie_warning);
     all.extend(control.volume_warnings(spec));
     all.extend(before.and_then(|before| removed_skep_labels_warning(spec, before)));
     all.extend(present.and_then(|present| ignored_count_warning(spec, present)));

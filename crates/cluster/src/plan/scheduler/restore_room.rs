@@ -1,5 +1,6 @@
 //! Keeps a restore from stopping a running task that could not start again.
 
+use crate::bind_mounts::{reason_against_volume_move, stays_with_bind_mounts};
 use crate::plan::node_suitability::{
     NodeLoads, SchedulerFilters, TaskReservation, format_failed_filter, node_display_name,
 };
@@ -19,7 +20,7 @@ use std::sync::Arc;
 /// the other running ones where they are.
 ///
 /// # Errors
-/// A node would refuse its task, or the service's routes would no longer reach it.
+/// A node would refuse its task or lacks its bind mounts, or the service's routes would no longer reach it.
 pub fn require_room_after_restore(store: &Store, service: &Service, replica: &str, target: &NodeId) -> Result<()> {
     let mut loads = NodeLoads::without(store, |task| task.service_id == service.id || is_task_stopping(task));
     for (task, _, moving) in tasks_on_the_move(store) {
@@ -37,7 +38,8 @@ pub fn require_room_after_restore(store: &Store, service: &Service, replica: &st
         let Some(load) = loads.index_of_node(node.as_str()).map(|at| &mut loads.0[at]) else { continue };
         // After an election, no node is ready until it has reached the new leader.
         Arc::make_mut(&mut load.node).status.state = NodeState::Ready;
-        let filters = SchedulerFilters::for_task(store, &hypothetical_next_task(service, task.slot));
+        let next = hypothetical_next_task(service, task.slot);
+        let filters = SchedulerFilters::for_task(store, &next);
         if let Some(filter) = filters.failed_filter_ignoring_drain(load, 0) {
             return Err(Error::conflict(format!(
                 "{} could not start again on node {} ({}): remove that cause, or first run skep service stop {}",
@@ -48,6 +50,11 @@ pub fn require_room_after_restore(store: &Store, service: &Service, replica: &st
             )));
         }
         let is_leaving = task.status.state == TaskState::Running && task.node_id != *node;
+        let is_tied = is_leaving && stays_with_bind_mounts(&service.spec);
+        if let Some(reason) = reason_against_volume_move(store, &next, &load.node).filter(|_| is_tied) {
+            let (slot, host) = (task.slot_name(), node_display_name(&load.node));
+            return Err(Error::conflict(format!("{slot} could not start on node {host}, because {reason}")));
+        }
         if is_leaving && is_unreachable_on_node(service, &load.node) {
             return Err(Error::conflict(format!(
                 "the routes of service {0} would not reach node {1}, whose proxy cannot start: run skep doctor there, or \

@@ -1,7 +1,6 @@
 //! Groups a service's tasks by slot, and creates a slot's next task.
 
 use super::recent_failures::{copy_failure_history_to_replacement, managers_support_task_failure_history};
-use crate::bind_mounts::has_strayed;
 use crate::placement_constraint;
 use crate::plan::draft_plan::DraftPlan;
 use crate::secret_config_history::task_has_rollback_secrets_and_configs;
@@ -459,9 +458,6 @@ pub fn is_task_up_to_date(store: &Store, service: &Service, task: &Task) -> bool
     let Some(node) = store.node(task.node_id.as_str()) else { return false };
     let wanted = &service.spec.task.placement;
     if task.status.state < TaskState::Assigned || !placement_constraint::node_satisfies_placement(wanted, node) {
-        return false;
-    }
-    if has_strayed(store, service, task) {
         return false;
     }
     let mut moved = TaskSpec::clone(&task.spec);

@@ -52,6 +52,42 @@ pub(super) fn through_rollbacks_and_drains(lab: &Lab) -> Result<()> {
     project.succeeds(create, &["a task on another node starts without that data"]).map(drop)
 }
 
+/// The directory is on the busier node, so the scheduler would choose the other one.
+pub(super) fn bind_mounts_with_stack_deploy(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    for node in lab.nodes() {
+        shell(node, "mkdir /var/lib/db /var/lib/files")?;
+    }
+    let compose = |seconds: u32, volume: &str, directory: &str| {
+        format!(
+            "name: shop\nservices:\n  db: {{{COMMON}, command: sleep {seconds}, volumes: [/var/lib/db:/data, {volume}:/files]}}\n\
+             volumes: {{{volume}: {{driver_opts: {{type: none, o: bind, device: /var/lib/{directory}}}}}}}\n"
+        )
+    };
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose(1000, "files", "files"))])?;
+    project.succeeds("deploy", &[])?;
+    let node = || project.succeeds("service ps --filter desired-state=running --format {{.Node}} shop_db", &[]);
+    let home = node()?;
+    let load = format!("--name load --replicas 3 --constraint node.hostname=={home} busybox sleep 1000");
+    project.succeeds(&format!("service create -d --no-resolve-image {load}"), &[])?;
+
+    for node in lab.nodes() {
+        shell(node, "mv /var/lib/files /var/lib/uploads")?;
+    }
+    project.write("compose.yaml", &compose(1000, "files", "uploads"))?;
+    project.fails("deploy", &["would go on mounting /var/lib/files"])?;
+    project.write("compose.yaml", &compose(1000, "uploads", "uploads"))?;
+    project.succeeds("deploy", &[])?;
+
+    project.write("compose.yaml", &compose(2000, "uploads", "uploads"))?;
+    let stack_deploy = "stack deploy --detach=false --resolve-image never -c compose.yaml shop";
+    project.succeeds(stack_deploy, &["keeps the label skep.bind-mounts=stay"])?;
+    ensure!(node()? == home);
+    project.succeeds("stack rm --detach=false shop", &[])?;
+    project.succeeds(stack_deploy, &["keeps the label skep.bind-mounts=stay"])?;
+    holds(node()? == home)
+}
+
 /// Each task appends a line to the file of its directory, which shows where tasks have started.
 pub(super) fn bind_mounts_through_a_restore(lab: &Lab) -> Result<()> {
     form(lab, 1)?;

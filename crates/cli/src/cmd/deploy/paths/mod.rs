@@ -29,7 +29,9 @@ mod untracked;
 mod way_back;
 
 use crate::cmd::stack::list_objects::{DeployedService, fetch_services_by_name};
-use crate::cmd::stack::release::{ServiceImage, hidden_data_warnings, refuse_mistakes};
+use crate::cmd::stack::release::{
+    ServiceImage, hidden_data_warnings, refuse_mistakes, require_same_volume_directories,
+};
 use crate::cmd::{ask_confirmation, print_warnings};
 use crate::flags::stack::ProjectDeployFlags;
 use crate::{Client, CommandResult, terminal};
@@ -182,6 +184,7 @@ impl PathPlan {
         flags: &ProjectDeployFlags,
     ) -> CommandResult {
         let deployed = fetch_services_by_name(client, &self.stack).await?;
+        require_same_volume_directories(stack, &deployed)?;
         if self.reading == Reading::Stack {
             return self.agree_on_replaced_mounts(client, stack, &deployed, flags).await;
         }

@@ -25,12 +25,14 @@ pub(super) fn tie_services_to_bind_mounts(
     let mut lines = Vec::new();
     for service in services.iter_mut().filter(|service| is_undecided(&service.spec)) {
         let own = data_directories(&service.spec);
-        let Some(directory) = own.shared_with(&of_stack).next() else { continue };
         let name = &service.name;
-        let old = deployed.get(name).map(|old| &old.spec);
-        if old.is_some_and(is_tied) {
+        // The managers would keep the label too, and each deploy would then find a change.
+        if deployed.get(name).is_some_and(|old| is_tied(&old.spec)) && own.all().next().is_some() {
             service.spec.labels.insert(BIND_MOUNTS_LABEL.into(), STAY.into());
-        } else if !predates_ties {
+            continue;
+        }
+        let Some(directory) = own.shared_with(&of_stack).next() else { continue };
+        if !predates_ties {
             service.spec.labels.insert(BIND_MOUNTS_LABEL.into(), STAY.into());
             lines.push(format!("Service {name} stays on the node on which it first mounts {directory}"));
         } else if service.spec.task_template.constraints().is_empty() {

@@ -3,8 +3,9 @@
 use crate::cmd::stack::list_objects::DeployedService;
 use skep_api_types::mount::Mount;
 use skep_compose::Stack;
+use skep_model::service::STOPPED_REPLICAS_LABEL;
 use skep_rollout::specs::data_protection::{
-    driver_options_of, find_data_left_behind, has_same_data, is_written_volume, path_of_volume,
+    driver_options_of, find_data_left_behind, has_same_data, host_path_of, is_written_volume, path_of_volume,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -53,6 +54,33 @@ pub(crate) fn hidden_data_warnings(stack: &Stack, deployed: &BTreeMap<String, De
         }
     }
     warnings
+}
+
+/// Fails if a volume with `o=bind` gets another directory while a service runs with it. The node would go on mounting the
+/// earlier one, and no task could start if that has been renamed.
+pub(crate) fn require_same_volume_directories(
+    stack: &Stack,
+    deployed: &BTreeMap<String, DeployedService>,
+) -> anyhow::Result<()> {
+    for service in &stack.services {
+        let Some(old) = deployed.get(&service.name).map(|old| &old.spec) else { continue };
+        // The volume may not exist on another node, and may have been removed from a stopped service's.
+        let is_moved = old.task_template.constraints() != service.spec.task_template.constraints();
+        if is_moved || old.labels.contains_key(STOPPED_REPLICAS_LABEL) {
+            continue;
+        }
+        for new in service.spec.task_template.mounts().iter().filter(|mount| mount.kind == "volume") {
+            let before = old.task_template.mounts().iter().find(|mount| mount.source == new.source);
+            let Some((earlier, wanted)) = before.and_then(host_path_of).zip(host_path_of(new)) else { continue };
+            anyhow::ensure!(
+                Path::new(earlier) == Path::new(wanted),
+                "volume {} would go on mounting {earlier}, because a volume keeps its driver_opts: to mount {wanted}, \
+                 give the volume a new name too",
+                new.source
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Describes the first service that a rollback to `stack` would take from the data that it writes now to other data.

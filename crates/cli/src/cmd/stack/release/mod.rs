@@ -35,7 +35,7 @@ use crate::{Client, CommandResult};
 use anyhow::anyhow;
 pub(crate) use defaults::apply_update_defaults;
 use file_versions::NewFile;
-pub(crate) use hidden_data::hidden_data_warnings;
+pub(crate) use hidden_data::{hidden_data_warnings, require_same_volume_directories};
 use report::Report;
 use skep_api_types::RedactedString;
 use skep_api_types::release::{BuildOrigin, Release, ReleasedService};

@@ -4,7 +4,7 @@ use super::after_restore::{describe_choices, explain_doubt, find_stale_directory
 use super::placement::find_namesake;
 use crate::bind_mounts::{
     data_directories, data_loss_warning, find_excluded_home, find_home, has_any_of, homes_of_service, how_to_move,
-    is_undecided, replica_key, stack_of, stays_with_bind_mounts,
+    replica_key, stack_of, stays_with_bind_mounts,
 };
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::draft_plan::DraftPlan;
@@ -14,27 +14,23 @@ use crate::volumes::disk_restore::last_restore;
 use skep_model::Timestamp;
 use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, directory_of_bind_volume};
 use skep_model::node::{Availability, NodeState};
-use skep_model::service::{Service, UpdateState};
+use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
 use skep_model::task_bind_mounts::constraints_that_name_a_node;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// For how many removed services the homes are kept.
 const REMOVED_SERVICES_MAX: usize = 500;
-/// After this time, a task has taken over its replica's data even if its update has not ended.
-const TAKEOVER_TIME: Duration = Duration::from_secs(60);
 
 /// Makes the node of each task that has found its bind mounts the home of its replica.
 pub(in crate::plan) fn record_bind_mount_homes(draft: &mut DraftPlan<'_>, service: &Service) {
     let name = &service.spec.name;
     let known = homes_of_service(&draft.store, name);
     let mut homes = known.cloned().unwrap_or_default();
-    // A rollback or a later deploy may bring the label back, and must then find the data.
-    if stays_with_bind_mounts(&service.spec) || (known.is_some() && is_undecided(&service.spec)) {
+    if stays_with_bind_mounts(&service.spec) {
         homes.stack = stack_of(&service.spec).to_owned();
-        for (replica, mut home) in homes_of_present_tasks(&draft.store, service, draft.now) {
+        for (replica, mut home) in homes_of_present_tasks(&draft.store, service) {
             if let Some(earlier) = homes.replicas.get(&replica) {
                 home.since = start_of_stay(draft, service, earlier, &home);
             }
@@ -80,7 +76,7 @@ fn set_home(homes: &mut BindMountHomes, replica: String, home: BindMountHome) {
     homes.replicas.insert(replica, home);
 }
 
-fn homes_of_present_tasks(store: &Store, service: &Service, now: Timestamp) -> BTreeMap<String, BindMountHome> {
+fn homes_of_present_tasks(store: &Store, service: &Service) -> BTreeMap<String, BindMountHome> {
     // A node that lacks the directory rejects the task, and must not become its home.
     let has_mounted = |task: &&Arc<Task>| match task.status.state {
         // The directory of a volume is only looked for when the container starts.
@@ -90,9 +86,6 @@ fn homes_of_present_tasks(store: &Store, service: &Service, now: Timestamp) -> B
         _ => false,
     };
     let mut tasks: Vec<&Arc<Task>> = store.tasks_of_service(service.id.as_str()).filter(has_mounted).collect();
-    tasks.retain(|task| {
-        find_home(store, task).is_none_or(|home| home.node == task.node_id) || may_move_home(service, task, now)
-    });
     tasks.sort_by(|a, b| task_age_sort_key(a).cmp(&task_age_sort_key(b)));
     let mut homes = BTreeMap::new();
     for task in tasks {
@@ -108,24 +101,6 @@ fn homes_of_present_tasks(store: &Store, service: &Service, now: Timestamp) -> B
         homes.insert(replica_key(service, task), home);
     }
     homes
-}
-
-/// Whether a task on another node than its replica's home makes that node the home. Without the label, a task can get
-/// there by chance, and may fail for lack of its data. The rollback must then return to the data.
-fn may_move_home(service: &Service, task: &Task, now: Timestamp) -> bool {
-    let lacks_label = is_undecided(&service.spec);
-    // An automatic rollback leaves no previous spec.
-    let may_predate_label =
-        *task.spec != service.spec.task && service.previous_spec.as_deref().is_none_or(is_undecided);
-    if !lacks_label && !may_predate_label {
-        return true;
-    }
-    let update = service.update_status.as_ref().map(|status| status.state);
-    let is_accepted = lacks_label && !matches!(update, Some(UpdateState::Updating | UpdateState::Paused));
-    match task.status.state {
-        TaskState::Running => is_accepted || now.duration_since(task.running_at) >= TAKEOVER_TIME,
-        state => state == TaskState::Complete,
-    }
 }
 
 fn has_bind_volume(task: &Task) -> bool {

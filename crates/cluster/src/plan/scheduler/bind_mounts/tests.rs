@@ -1,6 +1,6 @@
 use crate::alerts::observe;
 use crate::bind_mounts::bind_mount_warning;
-use crate::plan::plan_rebalance;
+use crate::plan::{plan_rebalance, require_room_after_restore};
 use crate::rollback::spec_to_restore;
 use crate::testing::{TestCluster, replicated_spec};
 use crate::volume_test_helpers::{constrained_to_node, spec_with_label, spec_with_volumes};
@@ -10,7 +10,7 @@ use skep_model::container::{Mount, MountKind};
 use skep_model::id::ServiceId;
 use skep_model::node::{Availability, NodeState};
 use skep_model::node_images_and_volumes::NodeImagesAndVolumes;
-use skep_model::service::{FailureAction, ServiceMode, ServiceSpec, UpdateConfig};
+use skep_model::service::{ServiceMode, ServiceSpec};
 use skep_model::task::TaskState;
 
 /// Adds bind mounts, such as `/srv/data` or `/srv/data:ro`.
@@ -153,81 +153,26 @@ fn a_constraint_that_names_no_node_moves_nothing() {
 }
 
 #[test]
-fn a_service_that_regains_the_label_returns_to_where_it_has_run_last() {
-    for last_node in ["n2", "n3"] {
-        let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
-        world.update_service(&id, |spec| {
-            spec.labels.remove(BIND_MOUNTS_LABEL);
-            spec.task.placement.constraints = vec![format!("node.hostname=={last_node}")];
-        });
-        assert_eq!(world.run_and_get_slot_nodes(&id), [last_node]);
-        world.advance_clock(10);
-        world.run_with_volumes_until_idle();
-        world.create_service(constrained_to_node(replicated_spec("more", 4), last_node));
-        world.remove_service(&id);
-        world.run_with_volumes_until_idle();
-        let id = world.create_service(app("db", &["/srv/data"]));
-        assert_eq!(world.run_and_get_slot_nodes(&id), [last_node]);
-    }
-}
-
-/// Updates `db` as `stack deploy` does, so that its task starts on n3.
-fn move_without_label(on_failure: FailureAction) -> (TestCluster, ServiceId) {
+fn a_service_that_is_created_again_with_another_directory_is_told_where_its_data_is() {
     let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
-    world.update_service(&id, |spec| {
-        spec.labels.remove(BIND_MOUNTS_LABEL);
-        spec.task.placement.constraints = vec!["node.hostname==n3".into()];
-        spec.update = Some(UpdateConfig { failure_action: on_failure, ..UpdateConfig::default() });
-    });
-    assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
-    (world, id)
-}
-
-#[test]
-fn a_service_returns_to_its_data_after_a_failed_update_without_the_label() {
-    for on_failure in [FailureAction::Rollback, FailureAction::Pause] {
-        let (mut world, id) = move_without_label(on_failure);
-        let task = world.running_tasks(&id).pop().unwrap();
-        world.report_task_state(&task, TaskState::Failed);
-        world.run_with_volumes_until_idle();
-        world.advance_clock(10);
-        world.run_with_volumes_until_idle();
-        if on_failure == FailureAction::Pause {
-            world.update_service(&id, |spec| *spec = app("db", &["/srv/data"]));
-        }
-        assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"], "{on_failure:?}");
-    }
-}
-
-#[test]
-fn a_task_that_has_recovered_from_a_failed_update_keeps_its_new_node() {
-    let (mut world, id) = move_without_label(FailureAction::Pause);
-    let task = world.running_tasks(&id).pop().unwrap();
-    world.report_task_state(&task, TaskState::Failed);
-    for seconds in [0, 10, 3600] {
-        world.advance_clock(seconds);
-        world.run_with_volumes_until_idle();
-    }
-    world.update_service(&id, |spec| *spec = app("db", &["/srv/data"]));
-    assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
-    assert_eq!(restart(&mut world, &id), ["n3"]);
-}
-
-#[test]
-fn a_removed_service_that_returns_without_the_label_is_told_where_its_data_is() {
-    let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
-    world.edit_node_spec("n3", |spec| drop(spec.labels.insert("disk".into(), "ssd".into())));
     world.remove_service(&id);
     world.run_with_volumes_until_idle();
-    let warning_for = |constraint: Option<&str>| {
-        let mut spec = with_bind_mounts(replicated_spec("db", 1), &["/srv/data"]);
-        spec.task.placement.constraints.extend(constraint.map(str::to_owned));
-        bind_mount_warning(&world.store, &spec, None).unwrap_or_default()
+    let warning_for = |sources: &[&str]| bind_mount_warning(&world.store, &app("db", sources), None);
+    assert!(warning_for(&["/srv/date"]).unwrap().contains("/srv/data on node n2"));
+    assert_eq!(warning_for(&["/srv/data", "/srv/more"]), None);
+    assert_eq!(warning_for(&[]), None);
+}
+
+#[test]
+fn a_restore_does_not_take_a_running_task_away_from_its_directory() {
+    let (mut world, id) = cluster_with(app("db", &["/srv/data"]));
+    let check = |world: &TestCluster, node: &str| {
+        require_room_after_restore(&world.store, world.store.service(id.as_str()).unwrap(), "db.1", &node.into())
     };
-    for constraint in [None, Some("node.hostname==n3"), Some("node.labels.disk==ssd"), Some("node.hostname!=n2")] {
-        assert!(warning_for(constraint).contains("on node n2"), "{constraint:?}: {}", warning_for(constraint));
-    }
-    assert_eq!(warning_for(Some("node.hostname==n2")), "");
+    check(&world, "n2").unwrap();
+    assert!(check(&world, "n1").unwrap_err().message.contains("also mounts /srv/data of node n2"));
+    world.update_service(&id, |spec| drop(spec.labels.insert(BIND_MOUNTS_LABEL.into(), "anywhere".into())));
+    check(&world, "n1").unwrap();
 }
 
 #[test]
