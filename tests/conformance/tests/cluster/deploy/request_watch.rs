@@ -31,6 +31,8 @@ printf 'Status: %s\r\n\r\n' "$status"
 "#;
 const FILES: &[(&str, &str)] = &[("compose.yaml", COMPOSE), ("Dockerfile", DOCKERFILE), ("pay", SCRIPT)];
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
+/// On a busy host, one connection falls below the four requests a second for which an update waits.
+const CONNECTIONS: u32 = 7;
 const ROLLED_BACK: &[&str] = &[" requests; release ", "failing paths: /cgi-bin/pay)"];
 
 pub(super) fn failing_releases(lab: &Lab) -> Result<()> {
@@ -103,18 +105,20 @@ struct Response {
 /// Sends 20 requests a second from one address, until the result is dropped.
 fn start_traffic(lab: &Lab, node: &Node) -> Result<Receiver<Response>> {
     let (sender, responses) = mpsc::channel();
-    let address = node.address();
-    lab.thread_outside(move || {
-        let began = Instant::now();
-        for number in 0_u32.. {
-            std::thread::sleep((REQUEST_INTERVAL * number).saturating_sub(began.elapsed()));
-            let is_ok = request(&address, number * 3 % 10).is_ok();
-            if sender.send(Response { at: Instant::now(), is_ok }).is_err() {
-                break;
+    let began = Instant::now();
+    for connection in 0..CONNECTIONS {
+        let (sender, address) = (sender.clone(), node.address());
+        lab.thread_outside(move || {
+            for number in (0_u32..).map(|round| round * CONNECTIONS + connection) {
+                std::thread::sleep((REQUEST_INTERVAL * number).saturating_sub(began.elapsed()));
+                let is_ok = request(&address, number * 3 % 10).is_ok();
+                if sender.send(Response { at: Instant::now(), is_ok }).is_err() {
+                    break;
+                }
             }
-        }
-        anyhow::Ok(())
-    })?;
+            anyhow::Ok(())
+        })?;
+    }
     wait::until("the first responses", || await_successes(&responses))?;
     Ok(responses)
 }
