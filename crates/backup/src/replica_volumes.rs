@@ -75,9 +75,13 @@ pub(crate) fn list_replica_volumes(context: &BackupContext, service: &Service) -
 
 /// Whether a replica's volumes have been backed up before, wherever that was.
 pub(crate) fn was_backed_up(context: &BackupContext, service: &Service, unit: &ReplicaVolumes) -> bool {
+    last_backed_up_at(context, service, unit).is_set()
+}
+
+pub(crate) fn last_backed_up_at(context: &BackupContext, service: &Service, unit: &ReplicaVolumes) -> Timestamp {
     let slots = context.control.backup_volumes_grouped_by_slot(service);
     let own = slots.iter().filter(|slot| slot.slot_name == unit.slot_name);
-    own.flat_map(|slot| &slot.volumes).any(|record| record.backed_up_at.is_set())
+    own.flat_map(|slot| &slot.volumes).map(|record| record.backed_up_at).max().unwrap_or_default()
 }
 
 /// Records that all volumes of one replica of a service were backed up at `at`.

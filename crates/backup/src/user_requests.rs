@@ -5,7 +5,7 @@ use crate::context::BackupContext;
 use crate::known_destinations::{ensure_not_paused, knows_destinations};
 use crate::older_nodes;
 use crate::remedies::apply_remedies;
-use crate::replica_volumes::{ReplicaVolumes, Requester, list_replica_volumes};
+use crate::replica_volumes::{ReplicaVolumes, Requester, last_backed_up_at, list_replica_volumes};
 use crate::repository::{BackupListing, RepositoryReference, RestoreReport, RestoreRequest};
 use crate::repository_access::repository_location;
 use crate::source::swarm;
@@ -220,7 +220,7 @@ impl BackupRequestHandler {
         let node = node_hostname(control, &unit.node);
         if plan.repository.is_some() {
             let on_node = if plan.has_directory_destination() { format!("{node}:") } else { String::new() };
-            let time = at.to_chrono().format("%Y-%m-%dT%H:%M:%SZ");
+            let time = last_backed_up_at(&self.0, service, unit).max(at).to_chrono().format("%Y-%m-%dT%H:%M:%SZ");
             return vec![format!("{on_node}{} {} {time}", repository_location(service, plan), unit.slot_name)];
         }
         let location = |series: VolumeBackupSeries| match (

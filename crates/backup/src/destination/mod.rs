@@ -12,7 +12,7 @@ use crate::replica_volumes::ReplicaVolumes;
 use crate::repository_access::repository_location;
 use skep_manager::VolumeBackupPlan;
 use skep_model::service::Service;
-use skep_model::{Error, Result};
+use skep_model::{Error, Result, Timestamp};
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Destination {
@@ -24,6 +24,8 @@ pub(crate) enum Destination {
 
 /// The result of one replica's backup.
 pub(crate) struct WrittenBackup {
+    /// The time of the snapshot, under which a repository lists the backup. Tars have the time of their run.
+    pub(crate) snapshot_at: Option<Timestamp>,
     /// `None` if the node cannot tell one directory from another.
     pub(crate) destination: Option<WrittenDestination>,
     /// The error, if older backups could not be removed.

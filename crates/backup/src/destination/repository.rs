@@ -22,6 +22,8 @@ pub(super) async fn back_up(
     let access = RepositoryAccess::of_service(control, service, plan)?;
     let retention = retention::policy_after_volume_backup(plan, &backup);
     let swarm = own_swarm_tag(control)?;
+    // The backups of other replicas may have taken a long time.
+    let backup = NodeBackupRequest { at: backup.at.max(skep_os::now()), ..backup };
     let action = RepositoryAction::BackUp { backup, replica: unit.slot_name.clone(), swarm, retention };
     let outcome = access.run(control, &unit.node, action).await;
     let has_failed_to_write = outcome.as_ref().is_err_and(|error| error.kind == ErrorKind::Internal);
@@ -32,5 +34,6 @@ pub(super) async fn back_up(
     let node = access.node_of_location(&unit.node);
     let place = KnownDestination { location: access.location, node, id: report.repository_id, ..Default::default() };
     let destination = Some(WrittenDestination { place, was_empty: report.was_empty });
-    Ok(WrittenBackup { destination, rotation_error: report.rotation_error })
+    let snapshot_at = report.backups.first().map(|written| written.time);
+    Ok(WrittenBackup { snapshot_at, destination, rotation_error: report.rotation_error })
 }

@@ -45,7 +45,7 @@ pub(super) async fn back_up(
     written?;
     let place = KnownDestination { location, ..KnownDestination::default() };
     let destination = Some(WrittenDestination { place, was_empty: false });
-    Ok(WrittenBackup { destination, rotation_error: rotation_error.map(|error| error.message) })
+    Ok(WrittenBackup { snapshot_at: None, destination, rotation_error: rotation_error.map(|error| error.message) })
 }
 
 /// Streams the volumes of one service replica from their node to an S3 bucket.

@@ -20,7 +20,7 @@ pub(super) async fn back_up(
 ) -> Result<WrittenBackup> {
     if !older_nodes::supports_multi_volume_backups(control, &unit.node) {
         let rotation_error = older_nodes::back_up_to_directory(control, &unit.node, &backup).await?;
-        return Ok(WrittenBackup { destination: None, rotation_error });
+        return Ok(WrittenBackup { snapshot_at: None, destination: None, rotation_error });
     }
     let location = format!("{}/{}", plan.to.trim_end_matches('/'), unit.slot_name);
     backup.directory_id = destinations_of_service(control, service).id_at(&location, &unit.node).map(str::to_owned);
@@ -34,5 +34,5 @@ pub(super) async fn back_up(
     let StoredBackupResponse { rotation_error, directory_id, was_empty } = response;
     let place = KnownDestination { location, node: unit.node.clone(), id: directory_id, ..Default::default() };
     let destination = (!place.id.is_empty()).then_some(WrittenDestination { place, was_empty });
-    Ok(WrittenBackup { destination, rotation_error })
+    Ok(WrittenBackup { snapshot_at: None, destination, rotation_error })
 }

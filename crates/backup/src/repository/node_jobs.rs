@@ -77,7 +77,7 @@ fn open(connection: Connection, job: &RepositoryJob) -> Result<Repository> {
     Repository::open_or_create(connection, &job.password)
 }
 
-/// Fills in the series of `backup`, and writes it.
+/// Fills in the series and the exact time of `backup`, and writes it.
 fn back_up(
     engine: &Engine,
     repository: &Repository,
@@ -92,6 +92,8 @@ fn back_up(
     let held = Handle::current().block_on(Box::pin(engine.hold_volumes_for_backup(request.to_engine_request(engine))));
     // This reference keeps the library's threads from being the last, so the snapshot is gone before the report.
     let source = Arc::new(VolumesToRead { volumes: held.map_err(engine_error)?, destination });
+    // A restore by time must bring back nothing from after that time. This node's clock may differ from the leader's.
+    backup.time = backup.time.saturating_add(skep_os::now().duration_since(received_at));
     // It is read after the snapshot, so that content restored meanwhile cannot join the earlier series.
     let since = request.series_since_restore(engine).iter().map(|series| series.since).max().unwrap_or_default();
     backup.series = since.to_rfc3339() + if request.is_of_identity { IDENTITY_SERIES_SUFFIX } else { "" };

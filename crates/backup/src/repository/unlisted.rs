@@ -126,13 +126,13 @@ impl UnlistedBackups {
         let (_, at) = self.last_backups_by_replica.iter().find(|(name, _)| self.is_same_replica(name, replica))?;
         let all = listed.iter().chain(self.other_nodes.iter().flat_map(|node| &node.backups));
         let own = all.filter(|backup| self.is_same_replica(&backup.replica, replica));
-        let newest = own.map(|backup| backup.time.as_secs()).max()?;
-        let wanted = match selector {
-            BackupSelector::Latest => at.as_secs(),
-            BackupSelector::NotAfter(second) => at.as_secs().min(*second),
-            BackupSelector::IdPrefix(_) => return None,
+        let newest = own.map(|backup| backup.time).max()?;
+        let wants_later = match selector {
+            BackupSelector::Latest => true,
+            BackupSelector::NotAfter(second) => newest.as_secs() < *second,
+            BackupSelector::IdPrefix(_) => false,
         };
-        (newest < wanted).then(|| {
+        (wants_later && newest < *at).then(|| {
             format!(
                 "the repository lacks the last backup of {replica}, of {}: it was removed, or written to another \
                  destination",
@@ -166,7 +166,7 @@ impl UnlistedBackups {
     }
 
     fn is_last(&self, backup: &Backup) -> bool {
-        self.last_backup_at.is_set() && backup.time.as_secs() >= self.last_backup_at.as_secs()
+        self.last_backup_at.is_set() && backup.time >= self.last_backup_at
     }
 }
 

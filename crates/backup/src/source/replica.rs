@@ -4,7 +4,7 @@ use crate::context::BackupContext;
 use crate::destination::{Destination, WrittenBackup};
 use crate::known_destinations::{WrittenDestination, has_earlier_backups, new_beginning_warning, record_destination};
 use crate::node_connection::wait_for_node_connection;
-use crate::replica_volumes::{ReplicaVolumes, Requester, was_backed_up};
+use crate::replica_volumes::{ReplicaVolumes, Requester, record_backup, was_backed_up};
 use crate::{NodeBackupRequest, older_nodes};
 use skep_manager::VolumeBackupPlan;
 use skep_model::service::Service;
@@ -39,7 +39,7 @@ pub(super) async fn back_up_replica_volumes(
         directory_id: None,
     };
     let version_warning = older_nodes::separate_instants_warning(control, unit);
-    let WrittenBackup { destination, rotation_error } =
+    let WrittenBackup { snapshot_at, destination, rotation_error } =
         Destination::of_plan(plan).write_and_expire(context, service, plan, unit, backup).await?;
     let mut notes = Vec::new();
     if let Some(WrittenDestination { place, was_empty }) = destination {
@@ -51,5 +51,6 @@ pub(super) async fn back_up_replica_volumes(
     }
     notes.extend(rotation_error.map(|reason| format!("backups are written, but old ones are not removed: {reason}")));
     notes.extend(version_warning);
+    record_backup(context, plan, unit, snapshot_at.unwrap_or(at)).await;
     Ok(notes)
 }

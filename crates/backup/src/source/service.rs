@@ -4,7 +4,7 @@ use super::replica::back_up_replica_volumes;
 use crate::bucket::postponements::is_postponed;
 use crate::context::BackupContext;
 use crate::driver::{self, Attempts, BackupTrigger, Source};
-use crate::replica_volumes::{Requester, list_replica_volumes, record_backup};
+use crate::replica_volumes::{Requester, list_replica_volumes};
 use crate::{NOTE_TOPIC, destination_check, repository_check};
 use async_trait::async_trait;
 use skep_jobs::{TROUBLE_LENGTH_MAX, record_job_outcome};
@@ -173,7 +173,6 @@ async fn back_up_service(
         }
         match Box::pin(back_up_replica_volumes(context, service, plan, &unit, (at, requester))).await {
             Ok(more) => {
-                record_backup(context, plan, &unit, at).await;
                 notes.extend(more);
                 backed_up.insert(unit.slot_name);
             }

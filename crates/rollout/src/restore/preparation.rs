@@ -67,7 +67,15 @@ pub async fn prepare(
         )));
     }
     let copies: Vec<VolumeCopy> = session.get("/skep/volumes?all=1").await?;
-    let targets = choose_targets(name, &backup, &copies, node)?;
+    let unmounted = backup.volumes.iter().find(|volume| !may_mount(&service.spec, volume));
+    let targets = choose_targets(name, &backup, &copies, node).map_err(|error| match unmounted {
+        None => error,
+        Some(volume) => Error::new(format!(
+            "{name} is not restored, because it no longer mounts volume {volume}. Stop it, and run this for each volume \
+             of the backup that it needs: skep volume restore --force --backup {} --source-volume {volume} VOLUME {name}",
+            backup.short_id()
+        )),
+    })?;
     require_no_other_user(session, name, &targets, &copies).await?;
     check_targets(session, name, &backup, &targets).await?;
     warn_of_unmounted_volumes(session, &service.spec, &targets);
@@ -174,13 +182,17 @@ fn warn_of_absent_node(session: &dyn Session, service: &str, targets: &[RestoreT
 
 fn warn_of_unmounted_volumes(session: &dyn Session, spec: &ServiceSpec, targets: &[RestoreTarget]) {
     for RestoreTarget { volume, .. } in targets {
-        if !spec.task_template.mounts().iter().any(|mount| mount.source == *volume || mount.source.contains("{{")) {
+        if !may_mount(spec, volume) {
             session.notify(format!(
                 "WARNING: {} no longer mounts volume {volume}, so it will not see that restored data",
                 spec.name
             ));
         }
     }
+}
+
+fn may_mount(spec: &ServiceSpec, volume: &str) -> bool {
+    spec.task_template.mounts().iter().any(|mount| mount.source == volume || mount.source.contains("{{"))
 }
 
 pub(super) fn layout_of(spec: &ServiceSpec) -> Vec<String> {

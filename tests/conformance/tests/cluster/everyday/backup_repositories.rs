@@ -266,6 +266,15 @@ pub(super) fn from_before_a_volume_and_of_a_global_service(lab: &Lab) -> Result<
     run(&skep, "service update --mount-add src=wal,dst=/wal --mount-add src=fonts,dst=/fonts,ro db")?;
     let said = warnings(manager, &["service", "restore", "db", "latest"])?;
     ensure!(said.contains("lacks volume wal") && said.matches("lacks volume").count() == 1, "{said}");
+    run(&skep, "service update --mount-rm /data db")?;
+    refused(&skep, "service restore db latest", "--source-volume data VOLUME db")?;
+
+    skep.ok(&["service", "update", "--backup-command", "sleep 3; date +%s >/wal/time", "db"])?;
+    run(&skep, "service backup db")?;
+    let times = run(&skep, "service backups --format {{.Time}} db")?;
+    let listed_at = shell(manager, &format!("date -d {} +%s", times.lines().max().context("no backup")?))?;
+    // The leader's time reaches the node with a delay.
+    ensure!(listed_at.parse::<i64>()? + 1 >= in_volume(manager, "wal", "cat time")?.parse()?, "{times}");
 
     let plan = "--backup @yearly --backup-to /var/lib/backups --backup-password-secret key";
     let flags = "--no-resolve-image --mode global --mount src=spool,dst=/spool";
