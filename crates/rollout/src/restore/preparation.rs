@@ -71,8 +71,10 @@ pub async fn prepare(
     let targets = choose_targets(name, &backup, &copies, node).map_err(|error| match unmounted {
         None => error,
         Some(volume) => Error::new(format!(
-            "{name} is not restored, because it no longer mounts volume {volume}. Stop it, and run this for each volume \
-             of the backup that it needs: skep volume restore --force --backup {} --source-volume {volume} VOLUME {name}",
+            "{name} is not restored, because it no longer mounts volume {volume}. The backup has {}. Stop the service, \
+             and run this for each of those that it needs, with that volume's present name as VOLUME: skep volume restore \
+             --force --backup {} --source-volume NAME_IN_BACKUP VOLUME {name}",
+            backup.volumes.join(", "),
             backup.short_id()
         )),
     })?;

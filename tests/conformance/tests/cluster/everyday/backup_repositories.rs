@@ -267,7 +267,7 @@ pub(super) fn from_before_a_volume_and_of_a_global_service(lab: &Lab) -> Result<
     let said = warnings(manager, &["service", "restore", "db", "latest"])?;
     ensure!(said.contains("lacks volume wal") && said.matches("lacks volume").count() == 1, "{said}");
     run(&skep, "service update --mount-rm /data db")?;
-    refused(&skep, "service restore db latest", "--source-volume data VOLUME db")?;
+    refused(&skep, "service restore db latest", "no longer mounts volume data")?;
 
     skep.ok(&["service", "update", "--backup-command", "sleep 3; date +%s >/wal/time", "db"])?;
     run(&skep, "service backup db")?;
