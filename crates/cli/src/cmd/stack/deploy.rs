@@ -1,5 +1,6 @@
 //! `stack deploy`: creates missing objects, updates changed ones and leaves the rest alone.
 
+use super::bind_mount_ties::keep_ties_to_bind_mounts;
 use super::list_objects::DeployedService;
 use super::resolve_ids_and_digests::{resolve_image, resolve_references, resolve_spec};
 use super::{compose_files, dependencies, diff, list_objects, remove, run_once, validate_stack_name, volume_conflicts};
@@ -38,6 +39,7 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
         .map_err(anyhow::Error::from)?;
     let deployed = list_objects::fetch_services_by_name(client, name).await?;
     print_warnings(&run_once::apply_restart_no(&mut stack.services, &deployed));
+    keep_ties_to_bind_mounts(&mut stack.services, &deployed);
     if flags.diff {
         check_external_networks(client, &stack).await?;
         return diff::print_diff(client, flags, name, &stack).await;

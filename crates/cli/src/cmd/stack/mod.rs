@@ -1,5 +1,6 @@
 //! The `stack` subcommands. They find a stack's services, networks, secrets and configs by its label.
 
+mod bind_mount_ties;
 mod compose_files;
 mod dependencies;
 pub(super) mod deploy;

@@ -81,7 +81,9 @@ pub(super) fn bind_mounts_with_stack_deploy(lab: &Lab) -> Result<()> {
 
     project.write("compose.yaml", &compose(2000, "uploads", "uploads"))?;
     let stack_deploy = "stack deploy --detach=false --resolve-image never -c compose.yaml shop";
-    project.succeeds(stack_deploy, &["keeps the label skep.bind-mounts=stay"])?;
+    project.succeeds(stack_deploy, &["Updating service shop_db"])?;
+    project.succeeds(stack_deploy, &["is up to date"])?;
+    project.succeeds("service update --force --label-rm skep.bind-mounts shop_db", &["keeps the label"])?;
     ensure!(node()? == home);
     project.succeeds("stack rm --detach=false shop", &[])?;
     project.succeeds(stack_deploy, &["keeps the label skep.bind-mounts=stay"])?;

@@ -1,10 +1,11 @@
 //! The settings with which a release protects its services' data. Does no I/O.
 
+use crate::cmd::stack::bind_mount_ties::{is_tied, is_undecided, keep_ties_to_bind_mounts};
 use crate::cmd::stack::list_objects::DeployedService;
 use skep_api_types::service::ServiceSpec;
 use skep_compose::StackService;
 use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, DataDirectories, STAY};
-use skep_rollout::specs::data_protection::{data_directories, has_volumes_anywhere};
+use skep_rollout::specs::data_protection::data_directories;
 use std::collections::BTreeMap;
 
 /// Makes the services that write to a directory of their node, and those that read such a directory, stay on that node.
@@ -15,7 +16,7 @@ pub(super) fn tie_services_to_bind_mounts(
     services: &mut [StackService],
     deployed: &BTreeMap<String, DeployedService>,
 ) -> Vec<String> {
-    let is_tied = |spec: &ServiceSpec| spec.labels.get(BIND_MOUNTS_LABEL).is_some_and(|value| value == STAY);
+    keep_ties_to_bind_mounts(services, deployed);
     let is_untied = |spec: &ServiceSpec| is_undecided(spec) && !data_directories(spec).written.is_empty();
     let predates_ties = deployed.values().any(|old| is_untied(&old.spec));
     let mut of_stack = DataDirectories::default();
@@ -26,11 +27,6 @@ pub(super) fn tie_services_to_bind_mounts(
     for service in services.iter_mut().filter(|service| is_undecided(&service.spec)) {
         let own = data_directories(&service.spec);
         let name = &service.name;
-        // The managers would keep the label too, and each deploy would then find a change.
-        if deployed.get(name).is_some_and(|old| is_tied(&old.spec)) && own.all().next().is_some() {
-            service.spec.labels.insert(BIND_MOUNTS_LABEL.into(), STAY.into());
-            continue;
-        }
         let Some(directory) = own.shared_with(&of_stack).next() else { continue };
         if !predates_ties {
             service.spec.labels.insert(BIND_MOUNTS_LABEL.into(), STAY.into());
@@ -43,12 +39,6 @@ pub(super) fn tie_services_to_bind_mounts(
         }
     }
     lines
-}
-
-/// Whether nothing in the spec says yet if the service's tasks may change nodes.
-fn is_undecided(spec: &ServiceSpec) -> bool {
-    let is_global = spec.mode.global.is_some() || spec.mode.global_job.is_some();
-    !is_global && !has_volumes_anywhere(spec) && !spec.labels.contains_key(BIND_MOUNTS_LABEL)
 }
 
 #[cfg(test)]
