@@ -11,7 +11,8 @@ use skep_model::bind_mounts::{BIND_MOUNTS_LABEL, BindMountHome, BindMountHomes, 
 use skep_model::container::MountKind;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::node::{Availability, Node, NodeState, Role};
-use skep_model::service::{Placement, Service, ServiceMode, ServiceSpec, TaskSpec};
+use skep_model::project_paths::{PathKind, labelled_paths, path_label};
+use skep_model::service::{Placement, Service, ServiceMode, ServiceSpec, TaskSpec, UpdateState};
 use skep_model::task::Task;
 use skep_model::task_bind_mounts::constraints_that_name_a_node;
 
@@ -36,6 +37,37 @@ pub(crate) fn is_task_pinned(store: &Store, task: &Task) -> bool {
 /// to fail over, so they follow their volumes, which [`reason_against_volume_move`] keeps in place.
 pub(crate) fn stays_with_bind_mounts(spec: &ServiceSpec) -> bool {
     is_tied(spec) && !has_standby(spec)
+}
+
+/// Whether the service's last update has let it run anywhere. A rollback would tie it to its node again, so until the
+/// next update its replicas keep their homes and prefer their nodes.
+pub(crate) fn is_being_freed(service: &Service) -> bool {
+    may_run_anywhere(&service.spec) && service.previous_spec.as_deref().is_some_and(stays_with_bind_mounts)
+}
+
+/// Returns the spec of a `task` of a rollback, without the labels that let its node create a directory to write to. The
+/// replica has used those directories before, so a missing one has been moved, and the task must not start empty.
+pub(crate) fn spec_that_requires_its_data(store: &Store, service: &Service, task: &Task) -> Option<TaskSpec> {
+    use UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
+    let is_rollback =
+        matches!(service.update_status.as_ref()?.state, RollbackStarted | RollbackPaused | RollbackCompleted);
+    if !is_rollback || !stays_with_bind_mounts(&service.spec) {
+        return None;
+    }
+    find_last_home(store, service, task)?;
+    let mut spec = service.spec.task.clone();
+    let written = data_directories(&spec).written;
+    for mount in spec.container.mounts.iter().filter(|it| it.kind == MountKind::Bind && written.contains(&it.source)) {
+        spec.container.labels.remove(&path_label(&mount.target));
+    }
+    Some(spec)
+}
+
+/// Undoes [`spec_that_requires_its_data`] for a comparison with `wanted`.
+pub(crate) fn restore_path_labels(spec: &mut TaskSpec, wanted: &TaskSpec) {
+    for (target, kind) in labelled_paths(&wanted.container.labels).filter(|(_, kind)| *kind == PathKind::Host) {
+        spec.container.labels.entry(path_label(target)).or_insert_with(|| kind.name().to_owned());
+    }
 }
 
 fn is_tied(spec: &ServiceSpec) -> bool {

@@ -9,6 +9,7 @@ pub mod affected_nodes;
 pub mod alerts;
 pub mod autoscaling;
 pub mod backups;
+mod bind_mount_moves;
 pub mod bind_mounts;
 mod cluster_object;
 pub mod edit;

@@ -1,7 +1,7 @@
 //! Keeps a service with its bind mounts when a client leaves out the label for that. `skep deploy` sets the label
 //! itself, so it is not in the compose file, and `stack deploy` and clients before 0.5 send a spec without it.
 
-use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, DataDirectories, STAY};
+use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, DataDirectories, STAY, names_a_node};
 use skep_model::service::ServiceSpec;
 
 /// Gives `spec` the label if the service has it `before`, or if the managers know on which node it has used its
@@ -27,6 +27,21 @@ pub(super) fn keep_bind_mount_tie(
         "service {} keeps the label {BIND_MOUNTS_LABEL}={STAY}, which holds it on the node of {directory}. To let it run \
          on any node, set that label to {ANYWHERE}.",
         spec.name
+    ))
+}
+
+/// Warns if the managers have added a constraint to the `requested` ones, which they do to undo a failed move.
+pub(super) fn describe_return_to_data(
+    before: &ServiceSpec,
+    requested: &[String],
+    stored: &ServiceSpec,
+) -> Option<String> {
+    let is_added = |it: &&String| !requested.contains(it) && !before.task.placement.constraints.contains(it);
+    let added = stored.task.placement.constraints.iter().filter(is_added).find(|it| names_a_node(it))?;
+    Some(format!(
+        "service {} gets the constraint {added} and returns to its bind mounts there, because its move has not \
+         succeeded. Anything that it has written on the other node stays on that node.",
+        stored.name
     ))
 }
 

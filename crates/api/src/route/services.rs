@@ -1,7 +1,7 @@
 //! `/services` and `/tasks`.
 
 use super::data_loss_warnings::collect_data_loss_warnings;
-use super::kept_bind_mount_tie::keep_bind_mount_tie;
+use super::kept_bind_mount_tie::{describe_return_to_data, keep_bind_mount_tie};
 use super::removed_labels_warning::removed_skep_labels_warning;
 use super::service_backups;
 use crate::backend::ApiBackend;
@@ -286,10 +286,14 @@ pub(crate) async fn update(
     }
     // The client's object version also guards against changes since the reads above.
     let version = query.swarm_object_version()?;
+    let constraints = spec.task.placement.constraints.clone();
     if query.get_bool("watchRequests") && !rollback {
         control.update_service_and_watch_requests(&name, version, spec).await?;
     } else {
         control.update_service(&name, version, spec, rollback).await?;
+    }
+    if let Some((before, updated)) = before.as_ref().filter(|_| !rollback).zip(control.service(&name).ok()) {
+        warnings.extend(describe_return_to_data(&before.spec, &constraints, &updated.as_requested().spec));
     }
     warnings.extend(before.iter().flat_map(|before| control.lost_reach_warnings(before)));
     warnings.extend(

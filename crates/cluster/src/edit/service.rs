@@ -6,6 +6,7 @@ use super::service_validation::{reject_immutable_changes, validate_service_spec}
 use super::{already_exists_error, invalid_argument_error, precondition_error, require_current_spec_version};
 use crate::access::{describe_other_stack, require_free_generated_names};
 use crate::backups;
+use crate::bind_mount_moves::WayBack;
 use crate::id_source::IdSource;
 use crate::labels::references::{current_references, resolve_references};
 use crate::overlay_network::IpFamily;
@@ -102,6 +103,7 @@ pub(crate) fn change_service(
     let id = &present.id;
     let mut service = present.clone();
     let before = service.spec.clone();
+    let way_back = if rollback { None } else { WayBack::find(store, present, &spec, now) };
     if rollback {
         let Some((previous, _)) = spec_to_restore(store, present) else {
             return Err(precondition_error(format!("service {id} does not have a previous spec")));
@@ -125,6 +127,9 @@ pub(crate) fn change_service(
         });
     } else {
         let mut spec = service_labels::fill_spec_from_labels(store, spec, Some(present))?;
+        if let Some(way_back) = &way_back {
+            way_back.take_unless_moved(store, present, &mut spec);
+        }
         if matches!(spec.mode, ServiceMode::Replicated { replicas: 2.. }) {
             separate_anonymous_volumes(&mut spec.task.container.mounts);
         }
@@ -202,6 +207,9 @@ pub(crate) fn change_service(
         // The service was updated while it was stopped.
         previous.mode = service.spec.mode;
         previous.labels.remove(STOPPED_REPLICAS_LABEL);
+    }
+    if let Some((way_back, previous)) = way_back.zip(service.previous_spec.as_mut()) {
+        way_back.put_into(previous);
     }
     put_service_with_feature_level(store, service)
 }

@@ -126,9 +126,9 @@ fn describe_first_move(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
     let name = &new.name;
     (constraint_for_node(old).is_none() && share_written_directory(old, new)).then(|| {
         format!(
-            "WARNING: service {name} stays on the node that this release has named, with the directories there. If it \
-             ran elsewhere before, that node lacks what it has written since. To return there anyway: skep service \
-             update --constraint-rm '{named}' --constraint-add node.hostname==NODE {name}"
+            "WARNING: service {name} may stay on the node that this release has named, with the directories there: see \
+             skep service ps {name}. If it ran elsewhere before, that node lacks what it has written since. To return \
+             there anyway: skep service update --constraint-rm '{named}' --constraint-add node.hostname==NODE {name}"
         )
     })
 }

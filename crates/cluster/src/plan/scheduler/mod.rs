@@ -15,7 +15,7 @@ use super::node_suitability::{
 };
 use super::tasks::waiting::{WaitingTask, WaitingTasks};
 use super::volumes::{has_conflicting_volume_on_node, warn_of_other_user};
-use crate::bind_mounts::stays_with_bind_mounts;
+use crate::bind_mounts::{is_being_freed, stays_with_bind_mounts};
 use crate::routes::table::is_unreachable_on_node;
 use crate::store::Store;
 use crate::volumes;
@@ -99,7 +99,7 @@ fn keep_room_for_updates(draft: &mut DraftPlan<'_>, loads: &mut NodeLoads, servi
 fn schedule_group(draft: &mut DraftPlan<'_>, loads: &mut NodeLoads, service: &str, tasks: &[WaitingTask]) {
     let tasks: Vec<&str> = tasks.iter().map(|task| task.id.as_str()).collect();
     match draft.store.service(service).cloned() {
-        Some(bound) if stays_with_bind_mounts(&bound.spec) => {
+        Some(bound) if stays_with_bind_mounts(&bound.spec) || is_being_freed(&bound) => {
             volume_bound_tasks::schedule_tasks_with_bind_mounts(draft, loads, &bound, &tasks);
         }
         Some(bound) if volumes::has_volume_affinity(&bound) => {

@@ -1,6 +1,7 @@
 //! Groups a service's tasks by slot, and creates a slot's next task.
 
 use super::recent_failures::{copy_failure_history_to_replacement, managers_support_task_failure_history};
+use crate::bind_mounts::{restore_path_labels, spec_that_requires_its_data};
 use crate::placement_constraint;
 use crate::plan::draft_plan::DraftPlan;
 use crate::secret_config_history::task_has_rollback_secrets_and_configs;
@@ -402,6 +403,9 @@ pub(crate) fn new_task(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotK
         SlotKey::Number(number) => task.slot = *number,
         SlotKey::Node(node) => task.node_id = node.as_str().into(),
     }
+    if let Some(spec) = spec_that_requires_its_data(&draft.store, service, &task) {
+        task.spec = draft.shared.intern_spec(&spec);
+    }
     task
 }
 
@@ -462,6 +466,7 @@ pub fn is_task_up_to_date(store: &Store, service: &Service, task: &Task) -> bool
     }
     let mut moved = TaskSpec::clone(&task.spec);
     moved.placement = wanted.clone();
+    restore_path_labels(&mut moved, &service.spec.task);
     let container = &service.spec.task.container;
     if moved.container != *container && task_has_rollback_secrets_and_configs(store, container, task) {
         moved.container = container.clone();

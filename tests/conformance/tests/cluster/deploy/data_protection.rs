@@ -90,6 +90,39 @@ pub(super) fn bind_mounts_with_stack_deploy(lab: &Lab) -> Result<()> {
     holds(node()? == home)
 }
 
+/// The service ends at once if it is `BROKEN`.
+pub(super) fn bind_mounts_after_failed_updates(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = "name: shop\nservices:\n  db:\n    image: busybox\n    stop_grace_period: 100ms\n    \
+                   command: [sh, -c, 'test -z \"$$BROKEN\" && exec sleep 1000']\n    volumes: [/var/lib/db:/data]\n";
+    let project = Project::new(lab.node(1), &[("compose.yaml", compose)])?;
+    project.succeeds("deploy", &[])?;
+    let running = || project.succeeds("service ps --filter desired-state=running --format {{.Node}} shop_db", &[]);
+    let home = running()?;
+    let names = project.succeeds("node ls --format {{.Hostname}}", &[])?;
+    let other = names.split_whitespace().find(|name| *name != home.trim()).context("no other node")?;
+
+    let update = "service update --env-add BROKEN=1 --update-monitor 30s";
+    project.fails(
+        &format!("{update} --update-failure-action pause --constraint-add node.hostname=={other} shop_db"),
+        &[],
+    )?;
+    let undo =
+        format!("service update --env-rm BROKEN --update-monitor 1s --constraint-rm node.hostname=={other} shop_db");
+    project.succeeds(&undo, &["returns to its bind mounts"])?;
+    ensure!(running()? == home);
+
+    for node in lab.nodes() {
+        shell(node, "mv /var/lib/db /var/lib/renamed")?;
+    }
+    let mount = "--mount-add type=bind,src=/var/lib/renamed,dst=/data";
+    project.succeeds(&format!("{update} -d --update-failure-action rollback {mount} shop_db"), &[])?;
+    wait::until("the rollback's task to be rejected", || {
+        project.succeeds("service ps --no-trunc shop_db", &["does not exist: /var/lib/db"])
+    })?;
+    lab.nodes().iter().try_for_each(|node| shell(node, "test ! -e /var/lib/db").map(drop))
+}
+
 /// Each task appends a line to the file of its directory, which shows where tasks have started.
 pub(super) fn bind_mounts_through_a_restore(lab: &Lab) -> Result<()> {
     form(lab, 1)?;

@@ -191,6 +191,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_with_bind_mounts_and_then_failed_updates",
+        options: || Options::for_test(2),
+        run: |lab| data_protection::bind_mounts_after_failed_updates(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_keeps_ten_releases",
         options: || Options::for_test(2),
         run: |lab| releases::ten_are_kept(lab),

@@ -31,7 +31,7 @@ printf 'Status: %s\r\n\r\n' "$status"
 "#;
 const FILES: &[(&str, &str)] = &[("compose.yaml", COMPOSE), ("Dockerfile", DOCKERFILE), ("pay", SCRIPT)];
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
-/// On a busy host, one connection falls below the four requests a second for which an update waits.
+/// On a busy host, one connection can fall below the four requests a second for which an update waits.
 const CONNECTIONS: u32 = 7;
 const ROLLED_BACK: &[&str] = &[" requests; release ", "failing paths: /cgi-bin/pay)"];
 

@@ -4,7 +4,7 @@ use super::after_restore::{describe_choices, explain_doubt, find_stale_directory
 use super::placement::find_namesake;
 use crate::bind_mounts::{
     data_directories, data_loss_warning, find_excluded_home, find_home, has_any_of, homes_of_service, how_to_move,
-    replica_key, stack_of, stays_with_bind_mounts,
+    is_being_freed, replica_key, stack_of, stays_with_bind_mounts,
 };
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::draft_plan::DraftPlan;
@@ -28,7 +28,7 @@ pub(in crate::plan) fn record_bind_mount_homes(draft: &mut DraftPlan<'_>, servic
     let name = &service.spec.name;
     let known = homes_of_service(&draft.store, name);
     let mut homes = known.cloned().unwrap_or_default();
-    if stays_with_bind_mounts(&service.spec) {
+    if stays_with_bind_mounts(&service.spec) || is_being_freed(service) {
         homes.stack = stack_of(&service.spec).to_owned();
         for (replica, mut home) in homes_of_present_tasks(&draft.store, service) {
             if let Some(earlier) = homes.replicas.get(&replica) {

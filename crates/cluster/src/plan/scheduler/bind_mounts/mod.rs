@@ -1,6 +1,8 @@
 //! Places tasks by their bind mounts; see [`crate::bind_mounts`].
 
 mod after_restore;
+#[cfg(test)]
+mod failed_update_tests;
 mod homes;
 mod placement;
 #[cfg(test)]

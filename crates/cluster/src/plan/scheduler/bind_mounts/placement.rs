@@ -2,10 +2,12 @@
 
 use super::after_restore::{explain_doubt, explain_wait_for_workers};
 use crate::bind_mounts::{
-    belongs_with, data_directories, find_home, find_last_home, names_one_node, stack_of, stays_with_bind_mounts,
+    belongs_with, data_directories, find_home, find_last_home, is_being_freed, names_one_node, stack_of,
+    stays_with_bind_mounts,
 };
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::node_suitability::find_replacement;
+use crate::plan::tasks::slots::task_age_sort_key;
 use crate::store::Store;
 use skep_model::bind_mounts::{BindMountHome, DataDirectories};
 use skep_model::id::NodeId;
@@ -18,7 +20,7 @@ use std::sync::Arc;
 
 /// Where a task's bind mounts allow it to run.
 pub(in crate::plan::scheduler) enum BindMountPlacement {
-    /// None of its directories is in use. The first of these sets of nodes that can run the task should.
+    /// No directory ties the task to a node. The first of these sets of nodes that can run the task should.
     Unused { preferred: Vec<BTreeSet<NodeId>> },
     /// The task must run on this node, which has `directory`.
     At { node: Arc<Node>, directory: String },
@@ -31,6 +33,10 @@ pub(in crate::plan::scheduler) fn decide_bind_mount_placement(
     service: &Service,
     task: &Task,
 ) -> BindMountPlacement {
+    if is_being_freed(service) {
+        let last = find_node_of_predecessor(store, task);
+        return BindMountPlacement::Unused { preferred: vec![BTreeSet::from_iter(last)] };
+    }
     if let Some(reason) = explain_doubt(store, service, task) {
         return BindMountPlacement::Unavailable(format!("{reason}: see skep service why"));
     }
@@ -57,6 +63,16 @@ pub(in crate::plan::scheduler) fn decide_bind_mount_placement(
         .unwrap_or_else(|| BindMountPlacement::Unused {
             preferred: preferred_nodes(store, service, task, &directories),
         })
+}
+
+/// Finds the node of the replica's last task, unless that was rejected there or leaves no place for `task`.
+fn find_node_of_predecessor(store: &Store, task: &Task) -> Option<NodeId> {
+    let is_earlier = |other: &&Arc<Task>| other.slot == task.slot && other.id != task.id && !other.node_id.is_empty();
+    let earlier = store.tasks_of_service(task.service_id.as_str()).filter(is_earlier);
+    let last = earlier.max_by(|a, b| task_age_sort_key(a).cmp(&task_age_sort_key(b)))?;
+    let mut others = store.tasks_of_node(last.node_id.as_str()).filter(|other| other.service_id == task.service_id);
+    let may_be_full = task.spec.placement.max_replicas_per_node > 0 && others.any(|other| other.is_active());
+    (last.status.state != TaskState::Rejected && !may_be_full).then(|| last.node_id.clone())
 }
 
 /// Whether the task's constraints allow a node. Nothing is known against one that has left the swarm.

@@ -29,12 +29,12 @@ fn staying(spec: ServiceSpec, sources: &[&str]) -> ServiceSpec {
     spec_with_label(spec, BIND_MOUNTS_LABEL, "stay")
 }
 
-fn app(name: &str, sources: &[&str]) -> ServiceSpec {
+pub(super) fn app(name: &str, sources: &[&str]) -> ServiceSpec {
     staying(replicated_spec(name, 1), sources)
 }
 
 /// Runs `spec` on n2 of three nodes, and then gives that node more tasks than the others.
-fn cluster_with(spec: ServiceSpec) -> (TestCluster, ServiceId) {
+pub(super) fn cluster_with(spec: ServiceSpec) -> (TestCluster, ServiceId) {
     let mut world = TestCluster::with_current_version_nodes(3);
     let id = world.create_service(constrained_to_node(spec, "n2"));
     world.create_service(constrained_to_node(replicated_spec("load", 4), "n2"));
