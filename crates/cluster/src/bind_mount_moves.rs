@@ -45,13 +45,15 @@ impl WayBack {
     }
 
     fn of_failed_move(store: &Store, present: &Service, now: Timestamp) -> Option<Self> {
-        let required = match present.update_status.as_ref()?.state {
+        let update = present.update_status.as_ref()?;
+        let required = match update.state {
             UpdateState::Updating => Duration::ZERO,
             UpdateState::Paused => TAKEOVER_TIME,
             _ => return None,
         };
-        let mut moved =
-            store.tasks_of_service(present.id.as_str()).filter(|it| it.spec_version == present.spec_version);
+        let mut moved = store.tasks_of_service(present.id.as_str()).filter(|task| {
+            task.meta.created_at >= update.started_at && task.spec.placement == present.spec.task.placement
+        });
         if moved.any(|task| running_time(task, now).is_some_and(|time| time >= required)) {
             return None;
         }

@@ -45,19 +45,21 @@ pub(crate) fn is_being_freed(service: &Service) -> bool {
     may_run_anywhere(&service.spec) && service.previous_spec.as_deref().is_some_and(stays_with_bind_mounts)
 }
 
-/// Returns the spec of a `task` of a rollback, without the labels that let its node create a directory to write to. The
-/// replica has used those directories before, so a missing one has been moved, and the task must not start empty.
+/// Returns the spec of a new `task` without the labels that let its node create a directory to which the replica
+/// returns. It has written there before, so a missing one has been moved, and the task must not start empty.
 pub(crate) fn spec_that_requires_its_data(store: &Store, service: &Service, task: &Task) -> Option<TaskSpec> {
     use UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
-    let is_rollback =
-        matches!(service.update_status.as_ref()?.state, RollbackStarted | RollbackPaused | RollbackCompleted);
-    if !is_rollback || !stays_with_bind_mounts(&service.spec) {
-        return None;
-    }
-    find_last_home(store, service, task)?;
+    let homes = homes_of_service(store, &service.spec.name).filter(|_| stays_with_bind_mounts(&service.spec))?;
+    let replica = replica_key(service, task);
+    let state = service.update_status.as_ref().map(|status| status.state);
+    let earlier = match state {
+        Some(RollbackStarted | RollbackPaused | RollbackCompleted) if homes.replicas.contains_key(&replica) => {
+            data_directories(&service.spec.task).written
+        }
+        _ => homes.replicas.get(&previous_home_key(&replica))?.directories.written.clone(),
+    };
     let mut spec = service.spec.task.clone();
-    let written = data_directories(&spec).written;
-    for mount in spec.container.mounts.iter().filter(|it| it.kind == MountKind::Bind && written.contains(&it.source)) {
+    for mount in spec.container.mounts.iter().filter(|it| it.kind == MountKind::Bind && earlier.contains(&it.source)) {
         spec.container.labels.remove(&path_label(&mount.target));
     }
     Some(spec)
@@ -105,6 +107,11 @@ pub(crate) fn belongs_with(service: &Service, name: &str, stack: &str) -> bool {
 /// Returns the key of a task's replica in [`BindMountHomes::replicas`]. All tasks of a job count as one replica.
 pub(crate) fn replica_key(service: &Service, task: &Task) -> String {
     if service.spec.mode.is_job() { 1 } else { task.slot }.to_string()
+}
+
+/// Returns the key of the home of a replica's earlier directories.
+pub(crate) fn previous_home_key(replica: &str) -> String {
+    format!("{replica} previous")
 }
 
 pub(crate) fn homes_of_service<'a>(store: &'a Store, name: &str) -> Option<&'a BindMountHomes> {

@@ -151,9 +151,12 @@ pub(crate) fn change_service(
     service.pending_update = None;
     // Scaling must neither end the judgement of the new tasks, nor make them the version to roll back to.
     let continues_watch = !rollback && present.active_request_watch().is_some() && service.spec.task == before.task;
-    if continues_watch {
+    // Nor must a repeated request make a failed move look like one that has succeeded.
+    let continues_move = way_back.is_some() && service.spec.task == before.task && service.spec.mode == before.mode;
+    if continues_watch || continues_move {
         service.update_status.clone_from(&present.update_status);
-    } else {
+    }
+    if !continues_watch {
         service.request_watch = None;
     }
     service.spec.mode = autoscaling::mode_to_store(&service.spec, Some(present));
@@ -195,8 +198,11 @@ pub(crate) fn change_service(
     let is_restore_after_update = backups::unfinished_restore::covers_update(&before, &service.spec)
         && service.spec.task == before.task
         && present.previous_spec.as_ref().is_some_and(|it| it.task != before.task && !autoscaling::is_stopped(it));
-    let keeps_previous =
-        keeps_previous || is_restore_after_update || continues_watch || has_only_waited(store, present);
+    let keeps_previous = keeps_previous
+        || is_restore_after_update
+        || continues_watch
+        || continues_move
+        || has_only_waited(store, present);
     if rollback {
         service.previous_spec = Some(Box::new(before));
     } else if !keeps_previous || service.previous_spec.is_none() {

@@ -36,7 +36,8 @@ pub fn keep_present_node(restored: &mut ServiceSpec, present: &Service) -> Optio
     let earlier = std::mem::replace(&mut restored.placement_mut().constraints, own.to_vec()).join(", ");
     let kept = describe_kept_settings(&name, &["constraints"])?;
     Some(format!(
-        "{kept}. To return to its earlier node's bind mounts, which lack its latest writes, deploy it with {earlier}"
+        "{kept}. To return to its earlier ones, deploy it with {earlier}. If it runs elsewhere now, the bind mounts there \
+         lack its latest writes"
     ))
 }
 

@@ -94,6 +94,29 @@ fn the_way_back_outlasts_a_second_failed_attempt() {
 }
 
 #[test]
+fn the_way_back_outlasts_an_update_that_changes_no_task() {
+    for undo in [roll_back, deploy_original] {
+        let (mut world, id) = cluster_with(database());
+        fail_update(&mut world, &id, FailureAction::Pause, move_to_n3);
+        world.update_service(&id, |spec| drop(spec.labels.insert("team".into(), "shop".into())));
+        wait(&mut world, 10);
+        undo(&mut world, &id);
+        assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+    }
+}
+
+#[test]
+fn an_update_creates_a_new_directory_but_not_an_earlier_one() {
+    let (mut world, id) = cluster_with(database());
+    for (source, may_create) in [("/srv/new", true), (DIRECTORY, false)] {
+        world.update_service(&id, |spec| spec.task.container.mounts[0].source = source.into());
+        wait(&mut world, 60);
+        let labels = world.running_tasks(&id)[0].spec.container.labels.clone();
+        assert_eq!(labels.contains_key(&path_label(DIRECTORY)), may_create, "{source}");
+    }
+}
+
+#[test]
 fn a_service_that_has_never_left_gets_no_constraint() {
     let (mut world, id) = cluster_with(database());
     world.update_service(&id, |spec| spec.task.placement.constraints = vec!["node.hostname==typo".into()]);

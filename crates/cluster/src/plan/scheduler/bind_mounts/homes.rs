@@ -4,7 +4,7 @@ use super::after_restore::{describe_choices, explain_doubt, find_stale_directory
 use super::placement::find_namesake;
 use crate::bind_mounts::{
     data_directories, data_loss_warning, find_excluded_home, find_home, has_any_of, homes_of_service, how_to_move,
-    is_being_freed, replica_key, stack_of, stays_with_bind_mounts,
+    is_being_freed, previous_home_key, replica_key, stack_of, stays_with_bind_mounts,
 };
 use crate::placement_constraint::node_satisfies_placement;
 use crate::plan::draft_plan::DraftPlan;
@@ -68,7 +68,7 @@ fn start_of_stay(draft: &DraftPlan<'_>, service: &Service, earlier: &BindMountHo
 
 /// If the replica has changed to other directories, their previous home is kept for a rollback.
 fn set_home(homes: &mut BindMountHomes, replica: String, home: BindMountHome) {
-    let previous_key = format!("{replica} previous");
+    let previous_key = previous_home_key(&replica);
     let earlier = [homes.replicas.remove(&replica), homes.replicas.remove(&previous_key)];
     if let Some(previous) = earlier.into_iter().flatten().find(|earlier| !has_any_of(earlier, &home.directories)) {
         homes.replicas.insert(previous_key, previous);
