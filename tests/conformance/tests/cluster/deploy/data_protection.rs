@@ -307,6 +307,12 @@ pub(super) fn failed_first_move(lab: &Lab) -> Result<()> {
     // A drained node could not take the services back.
     project.succeeds("node update --availability drain h1", &[])?;
     shell(lab.node(2), "mkdir -p /var/lib/db && echo 1 >/var/lib/db/rows")?;
+    let rename = |paths: &str| lab.nodes().iter().try_for_each(|node| shell(node, &format!("mv {paths}")).map(drop));
+    rename("/var/lib/db /var/lib/new")?;
+    project
+        .write("compose.yaml", &compose("node.hostname==h2", "sleep 1000").replace("/var/lib/db", "/var/lib/new"))?;
+    project.fails("deploy", &["still runs on node h1, so the copy of /var/lib/new on node h2 may lack"])?;
+    rename("/var/lib/new /var/lib/db")?;
     project.write("compose.yaml", &compose("node.hostname==h2", "'false', depends_on: [reader]"))?;
     project.fails("deploy", &["still runs on node h1, so the copy of /var/lib/db on node h2 may lack"])?;
     project.fails("deploy --yes", &["shop_db stays on its new node", "The stack runs release"])?;

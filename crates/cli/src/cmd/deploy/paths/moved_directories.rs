@@ -8,6 +8,7 @@ use crate::cmd::stack::server_directories::{
     fetch_used_nodes, measure_directory, survey_directory, written_directories,
 };
 use crate::{Client, CommandResult};
+use skep_api_types::mount::Mount;
 use skep_api_types::node::Node;
 use skep_api_types::paths::stack_path;
 use skep_api_types::release::{StackCheckRequest, StackCheckResponse};
@@ -19,6 +20,7 @@ use skep_rollout::specs::data_protection::{has_volumes_anywhere, host_path_of};
 use skep_rollout::specs::overlap::share_written_directory;
 use skep_settings::STACK_LABEL;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 /// A copy may get its times from another clock, or from an archive that rounds them.
 const COPY_TIME_TOLERANCE_S: i64 = 2;
@@ -59,7 +61,7 @@ struct Origin<'a> {
 }
 
 async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -> CommandResult<Option<String>> {
-    let directories = &written_directories(&old.spec) & &written_directories(new);
+    let directories = continued_directories(&old.spec, new);
     let Some(named) = newly_named_node(&old.spec, new).filter(|_| !directories.is_empty()) else { return Ok(None) };
     let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
     let Some(to) = nodes.iter().find(|node| has_name(node, named)) else { return Ok(None) };
@@ -78,6 +80,21 @@ async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -
         is_writing: is_running && old.spec.mode.replicated.is_some() && !is_rerun_by_update(old),
     };
     compare_with_origin(client, &origin, new, to, &nodes).await
+}
+
+/// Lists the directories of `new` to which `old` writes too, or which take the place of one, as after a rename.
+fn continued_directories<'a>(old: &ServiceSpec, new: &'a ServiceSpec) -> BTreeSet<&'a str> {
+    let earlier = written_directories(old);
+    let replaces_one = |mount: &Mount| {
+        let mut replaced =
+            old.task_template.mounts().iter().filter(|it| Path::new(&it.target) == Path::new(&mount.target));
+        replaced.any(|it| host_path_of(it).is_some_and(|path| earlier.contains(path)))
+    };
+    let successors = new.task_template.mounts().iter().filter(|mount| replaces_one(mount));
+    let successors = BTreeSet::from_iter(successors.filter_map(host_path_of));
+    let mut directories = written_directories(new);
+    directories.retain(|directory| earlier.contains(directory) || successors.contains(directory));
+    directories
 }
 
 /// Checks a service that is not deployed. If it was removed, the managers still know its node, also one that is down.
