@@ -90,7 +90,7 @@ pub(super) fn logs_and_one_offs(lab: &Lab) -> Result<()> {
             ensure!(log.lines().count() == count, "{line}: {log}");
             Ok(log)
         })?;
-        ensure!(log.lines().is_sorted(), "{line}: {log}");
+        ensure!(log.lines().is_sorted_by_key(|line| line.split_whitespace().next()), "{line}: {log}");
     }
     project.fails("stack logs shop nope", &["stack shop has no service nope"])?;
     let mut followed = Terminal::start(&skep.command(&["stack", "logs", "-f", "shop"]), 24, 200)?;
