@@ -15,6 +15,7 @@ use skep_model::project_paths::{PathKind, labelled_paths, path_label};
 use skep_model::service::{Placement, Service, ServiceMode, ServiceSpec, TaskSpec, UpdateState};
 use skep_model::task::Task;
 use skep_model::task_bind_mounts::constraints_that_name_a_node;
+use std::collections::BTreeSet;
 
 /// Whether a task must stay on its node because of its bind mounts.
 pub(crate) fn is_task_pinned(store: &Store, task: &Task) -> bool {
@@ -55,6 +56,10 @@ pub(crate) fn spec_that_requires_its_data(store: &Store, service: &Service, task
     let earlier = match state {
         Some(RollbackStarted | RollbackPaused | RollbackCompleted) if homes.replicas.contains_key(&replica) => {
             data_directories(&service.spec.task).written
+        }
+        _ if is_return(store, &service.spec) => {
+            let used = [homes.replicas.get(&replica), homes.replicas.get(&previous_home_key(&replica))];
+            used.into_iter().flatten().flat_map(|home| home.directories.written.clone()).collect()
         }
         _ => homes.replicas.get(&previous_home_key(&replica))?.directories.written.clone(),
     };
@@ -154,9 +159,7 @@ pub(crate) fn find_excluded_home<'a>(store: &'a Store, service: &Service, task: 
 }
 
 fn is_excluded_without_move(placement: &Placement, node: &Node) -> bool {
-    let named =
-        Placement { constraints: Vec::from_iter(constraints_that_name_a_node(placement)), ..Placement::default() };
-    node_satisfies_placement(&named, node) && !node_satisfies_placement(placement, node)
+    is_named_by(&constraints_that_name_a_node(placement), node) && !node_satisfies_placement(placement, node)
 }
 
 /// Whether the constraints name one node. That is how a user moves a replica. Any other constraint may exclude a node
@@ -169,16 +172,31 @@ pub(crate) fn names_one_node(placement: &Placement) -> bool {
 pub(crate) fn is_way_back_closed(store: &Store, present: &ServiceSpec, earlier: &Placement) -> bool {
     let home = homes_of_service(store, &present.name).and_then(|homes| homes.replicas.get("1"));
     let Some(home) = home.and_then(|home| store.node(home.node.as_str())) else { return false };
-    let takes_back = |node: &Node| {
-        node.spec.availability == Availability::Active
-            && node.status.state != NodeState::Down
-            && node_satisfies_placement(earlier, node)
-    };
     stays_with_bind_mounts(present)
         && names_one_node(&present.task.placement)
         && node_satisfies_placement(&present.task.placement, home)
         && !node_satisfies_placement(earlier, home)
-        && !(names_one_node(earlier) && store.nodes().any(|node| takes_back(node)))
+        && !(names_one_node(earlier) && store.nodes().any(|node| can_take_back(node, earlier)))
+}
+
+/// Whether `spec` names the node that the service has left in a move that is not confirmed.
+pub(crate) fn is_return(store: &Store, spec: &ServiceSpec) -> bool {
+    let placement = &spec.task.placement;
+    let moving = homes_of_service(store, &spec.name).and_then(|homes| homes.unconfirmed_move.as_ref());
+    moving.filter(|_| names_one_node(placement)).is_some_and(|moving| {
+        store.nodes().any(|node| is_named_by(&moving.way_back, node) && node_satisfies_placement(placement, node))
+    })
+}
+
+pub(crate) fn can_take_back(node: &Node, placement: &Placement) -> bool {
+    node.spec.availability == Availability::Active
+        && node.status.state != NodeState::Down
+        && node_satisfies_placement(placement, node)
+}
+
+pub(crate) fn is_named_by(constraints: &BTreeSet<String>, node: &Node) -> bool {
+    let placement = Placement { constraints: constraints.iter().cloned().collect(), ..Placement::default() };
+    node_satisfies_placement(&placement, node)
 }
 
 /// Explains why the named volumes of `task` must not move to the node `to`, if its bind mounts would stay behind.
@@ -272,6 +290,13 @@ fn move_warning(store: &Store, spec: &ServiceSpec) -> Option<String> {
         return Some(format!(
             "service {} has its data in {directory} on node {}, which another of its constraints excludes, so no new \
              task can start: remove that one with --constraint-rm, or change the node's role or labels",
+            spec.name, home.hostname
+        ));
+    }
+    if is_return(store, spec) {
+        return Some(format!(
+            "service {} returns to the node that it has just left. Anything that it has written to {directory} on node {} \
+             stays on that node",
             spec.name, home.hostname
         ));
     }

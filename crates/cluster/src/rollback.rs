@@ -1,11 +1,13 @@
 //! Decides which spec a rollback of a service restores.
 
 use crate::backups::volume_plan::sync_backup_status;
-use crate::bind_mounts::{allows_last_node_before_restore, is_way_back_closed};
+use crate::bind_mount_moves::has_move_succeeded;
+use crate::bind_mounts::{allows_last_node_before_restore, data_directories, is_way_back_closed};
 use crate::standbys::validate_standby_settings;
 use crate::store::Store;
 use skep_model::Timestamp;
-use skep_model::rollback::{keep_data_protection, returns_to_earlier_node};
+use skep_model::container::MountKind;
+use skep_model::rollback::{CONSTRAINTS, keep_data_protection, returns_to_earlier_node};
 use skep_model::service::{FailureAction, Service, ServiceSpec, UNFINISHED_RESTORE_LABEL, UpdateState};
 
 /// Returns the service's previous spec with its present backups and standby, and the names of the settings that
@@ -19,18 +21,37 @@ pub fn spec_to_restore(store: &Store, service: &Service) -> Option<(ServiceSpec,
         kept = keep_data_protection(&mut spec.labels, &service.spec.labels, false);
     }
     // A move that has not succeeded is undone like any other change, unless it has led to newer data.
-    let state = service.update_status.as_ref().map(|status| status.state);
     let constraints = &service.spec.task.placement.constraints;
-    let has_succeeded = !matches!(state, Some(UpdateState::Updating | UpdateState::Paused));
-    let has_newer_data = (has_succeeded || allows_last_node_before_restore(store, &service.spec))
+    let has_newer_data = (has_move_succeeded(store, service) || allows_last_node_before_restore(store, &service.spec))
         && returns_to_earlier_node(&spec.task.placement.constraints, &service.spec.labels, constraints);
     if has_newer_data || is_way_back_closed(store, &service.spec, &spec.task.placement) {
         spec.task.placement.constraints.clone_from(constraints);
-        kept.push("constraints");
+        kept.push(CONSTRAINTS);
+        if keep_present_paths(&mut spec, &service.spec) {
+            kept.push("bind mounts");
+        }
     }
     // The label describes the volumes, which a rollback leaves as they are.
     spec.labels.remove(UNFINISHED_RESTORE_LABEL);
     Some((spec, kept))
+}
+
+/// Gives a service that stays on its new node the directories to which it writes there. The earlier ones are those of the
+/// node that it has left. Returns whether any differs.
+fn keep_present_paths(restored: &mut ServiceSpec, present: &ServiceSpec) -> bool {
+    let written = data_directories(&restored.task).written;
+    let mut has_changed = false;
+    let mounts = restored.task.container.mounts.iter_mut();
+    for old in mounts.filter(|mount| mount.kind == MountKind::Bind && written.contains(&mount.source)) {
+        let mut mounts = present.task.container.mounts.iter();
+        if let Some(new) =
+            mounts.find(|new| new.kind == old.kind && new.target == old.target && new.source != old.source)
+        {
+            old.source.clone_from(&new.source);
+            has_changed = true;
+        }
+    }
+    has_changed
 }
 
 /// Returns `service` as it is after the automatic rollback of a failed update, which cannot be rolled back itself.

@@ -61,6 +61,20 @@ pub struct BindMountHomes {
     pub stack: String,
     /// By replica number. `NUMBER previous` is the home of that replica's earlier directories.
     pub replicas: BTreeMap<String, BindMountHome>,
+    #[stored(sparse)]
+    pub unconfirmed_move: Option<BindMountMove>,
+    pub unknown: UnknownFields,
+}
+
+/// A service's move to another node's directories, as long as no task has worked there.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct BindMountMove {
+    /// The constraints that name the node that the service has left.
+    pub way_back: BTreeSet<String>,
+    /// When the first task on the new node was created.
+    pub since: Timestamp,
+    /// When the latest attempt on the new node failed. Unset if none has.
+    pub failed_at: Timestamp,
     pub unknown: UnknownFields,
 }
 

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 
 type Labels = BTreeMap<String, String>;
 
+/// The name of the setting that a rollback keeps if the service must stay on its new node.
+pub const CONSTRAINTS: &str = "constraints";
+
 const BACKUP: &str = "skep.backup";
 const STANDBY: &str = "skep.standby";
 const FAILOVER: &str = "skep.failover";

@@ -142,6 +142,9 @@ wire! {
         /// The names, by id, of the nodes that have data in the service's bind mounts. They may have left the swarm.
         #[serde(skip_serializing_if = "is_default")]
         bind_mount_nodes: BTreeMap<String, String>,
+        /// Whether a rollback would take the service back to the node that its previous spec names.
+        #[serde(skip_serializing_if = "is_default")]
+        rollback_undoes_move: Option<bool>,
         #[serde(skip_serializing_if = "is_default")]
         volume_risk: Option<String>,
         #[serde(skip_serializing_if = "is_default")]

@@ -18,6 +18,7 @@ use skep_api_types::service::{
 use skep_manager::ControlApi;
 use skep_model::host_privileges::GPU_RESOURCE;
 use skep_model::job_schedule::SENT_AS_SERVICE;
+use skep_model::rollback::{CONSTRAINTS, returns_to_earlier_node};
 use skep_model::service as model;
 use skep_model::task::{Task, TaskState};
 use std::collections::BTreeMap;
@@ -53,9 +54,18 @@ impl Service {
     /// Adds what the swarm records outside the service, because it must outlast the service's removal.
     pub(crate) fn with_bind_mount_nodes(mut self, control: &ControlApi, service: &model::Service) -> Self {
         let nodes = control.bind_mount_nodes(&service.spec);
-        if !nodes.is_empty() {
-            self.0.extensions.get_or_insert_default().bind_mount_nodes = nodes;
+        if nodes.is_empty() {
+            return self;
         }
+        let extensions = self.0.extensions.get_or_insert_default();
+        extensions.bind_mount_nodes = nodes;
+        let present = &service.spec;
+        let has_moved = service.previous_spec.as_deref().is_some_and(|previous| {
+            let earlier = &previous.task.placement.constraints;
+            returns_to_earlier_node(earlier, &present.labels, &present.task.placement.constraints)
+        });
+        extensions.rollback_undoes_move =
+            has_moved.then(|| !control.settings_kept_by_rollback(service).contains(&CONSTRAINTS));
         self
     }
 }

@@ -15,6 +15,7 @@ pub(super) fn build_service_extensions(service: &Service, update_waiting: bool) 
         schedule: service.schedule.as_ref().map(|schedule| schedule_to_json(service, schedule)),
         volume_nodes: service.homes.iter().map(|(volume, node)| (volume.clone(), node.to_string())).collect(),
         bind_mount_nodes: BTreeMap::new(),
+        rollback_undoes_move: None,
         volume_risk: skep_manager::volumes::concurrent_write_risk_warning(service),
         backup: service.backup.as_ref().map(|backup| {
             let requests = &backup.of_identities;

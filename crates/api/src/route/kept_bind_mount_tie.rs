@@ -32,11 +32,13 @@ pub(super) fn keep_bind_mount_tie(
 
 /// Warns if the managers have added a constraint to the `requested` ones, which they do to undo a failed move.
 pub(super) fn describe_return_to_data(
-    before: &ServiceSpec,
+    before: Option<&ServiceSpec>,
     requested: &[String],
     stored: &ServiceSpec,
 ) -> Option<String> {
-    let is_added = |it: &&String| !requested.contains(it) && !before.task.placement.constraints.contains(it);
+    let is_added = |it: &&String| {
+        !requested.contains(it) && before.is_none_or(|before| !before.task.placement.constraints.contains(it))
+    };
     let added = stored.task.placement.constraints.iter().filter(is_added).find(|it| names_a_node(it))?;
     Some(format!(
         "service {} gets the constraint {added} and returns to its bind mounts there, because its move has not \

@@ -98,7 +98,11 @@ pub(crate) async fn create(
     }
     spec.task.container.pull_auth = pull_auth_from_headers(&headers).unwrap_or_default();
     let mut warnings = resolve_image_and_collect_warnings(&backend, &control, &mut spec, None, true).await?;
+    let constraints = spec.task.placement.constraints.clone();
     let id = control.create_service(spec).await?;
+    if let Ok(created) = control.service(id.as_str()) {
+        warnings.extend(describe_return_to_data(None, &constraints, &created.spec));
+    }
     warnings.extend(service_backups::backup_destination_warning(&backend, id.as_str(), None).await);
     let response = if warnings.is_empty() { json!({ "ID": id }) } else { json!({ "ID": id, "Warnings": warnings }) };
     Ok(json_reply(StatusCode::CREATED, &response))
@@ -293,7 +297,7 @@ pub(crate) async fn update(
         control.update_service(&name, version, spec, rollback).await?;
     }
     if let Some((before, updated)) = before.as_ref().filter(|_| !rollback).zip(control.service(&name).ok()) {
-        warnings.extend(describe_return_to_data(&before.spec, &constraints, &updated.as_requested().spec));
+        warnings.extend(describe_return_to_data(Some(&before.spec), &constraints, &updated.as_requested().spec));
     }
     warnings.extend(before.iter().flat_map(|before| control.lost_reach_warnings(before)));
     warnings.extend(

@@ -40,7 +40,10 @@ pub fn create_service(
     now: Timestamp,
     ids: &mut dyn IdSource,
 ) -> Result<(ServiceId, Vec<Write>)> {
-    let spec = service_labels::fill_spec_from_labels(store, spec, None)?;
+    let mut spec = service_labels::fill_spec_from_labels(store, spec, None)?;
+    if let Some(way_back) = WayBack::of_failed_move(store, &spec) {
+        way_back.take_unless_moved(store, &mut spec);
+    }
     validate_service_spec(store, &spec)?;
     validate_new_templates(&spec, None)?;
     backups::volume_plan::validate_new_backup_plan(&spec, None)?;
@@ -103,7 +106,7 @@ pub(crate) fn change_service(
     let id = &present.id;
     let mut service = present.clone();
     let before = service.spec.clone();
-    let way_back = if rollback { None } else { WayBack::find(store, present, &spec, now) };
+    let way_back = if rollback { None } else { WayBack::find(store, present, &spec) };
     if rollback {
         let Some((previous, _)) = spec_to_restore(store, present) else {
             return Err(precondition_error(format!("service {id} does not have a previous spec")));
@@ -128,7 +131,7 @@ pub(crate) fn change_service(
     } else {
         let mut spec = service_labels::fill_spec_from_labels(store, spec, Some(present))?;
         if let Some(way_back) = &way_back {
-            way_back.take_unless_moved(store, present, &mut spec);
+            way_back.take_unless_moved(store, &mut spec);
         }
         if matches!(spec.mode, ServiceMode::Replicated { replicas: 2.. }) {
             separate_anonymous_volumes(&mut spec.task.container.mounts);

@@ -120,7 +120,10 @@ fn run_planning_round(draft: &mut DraftPlan<'_>, scope: &mut PlanScope) {
     scope.calm.clear();
     for id in scope.services.clone() {
         match draft.store.service(&id).cloned().filter(|service| !service.pending_delete) {
-            None => reaper::mark_service_tasks_for_removal(draft, &id),
+            None => {
+                scheduler::bind_mounts::follow_move_of_removed_service(draft, &id);
+                reaper::mark_service_tasks_for_removal(draft, &id);
+            }
             Some(service) if !scope.postponed.contains(&id) => orchestrate_service(draft, scope, &service),
             Some(_) => {}
         }

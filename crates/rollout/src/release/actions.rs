@@ -9,7 +9,9 @@ use crate::downloads::download_images;
 use crate::fork::{await_rehearsed_migrations, require_rehearsed_servers};
 use crate::requests::{self, Update, deploy_service, find_service, service_path};
 use crate::specs::comparison::{replace_network_names_with_ids, specs_are_equal};
-use crate::specs::data_protection::{keep_present_node, keep_present_protection, keep_present_volumes};
+use crate::specs::data_protection::{
+    keep_present_node, keep_present_paths, keep_present_protection, keep_present_volumes,
+};
 use crate::specs::images::has_fixed_image;
 use crate::specs::renames::without_addresses;
 use crate::wait::convergence::wait_for_services;
@@ -270,7 +272,7 @@ async fn choose_destination<'a>(session: &dyn Session, plan: &'a Plan, old: &Ser
 /// Gives a service the spec that it had in `old`, with its present backups and standby.
 async fn restore(session: &dyn Session, old: &Lossless<Service>, destination: Destination<'_>) -> Result {
     session.announce(format!("Rolling back service {}", old.spec.name));
-    let mut warnings = [None, None, None];
+    let mut warnings = [None, None, None, None];
     let updated = requests::update_service(session, &old.id, |present| {
         let mut spec = old.editable_spec();
         // Most services got their volumes before the release. Updating one that runs once would have run it.
@@ -303,7 +305,10 @@ async fn restore(session: &dyn Session, old: &Lossless<Service>, destination: De
             ));
             follows_partner = true;
         }
-        warnings = [volumes, keep_present_protection(&mut spec, &present.spec), node];
+        let constraints = spec.task_template.constraints();
+        let stays = constraints != earlier && constraints == present.spec.task_template.constraints();
+        let paths = if stays { keep_present_paths(&mut spec, &present.spec) } else { None };
+        warnings = [volumes, keep_present_protection(&mut spec, &present.spec), node, paths];
         let is_restored =
             specs_are_equal(present.spec_json(), &spec.to_json()) && present.pinned_image_id() == old.pinned_image_id();
         // Only a rollback restores the image that a tag meant before. If the managers have already rolled back, sending

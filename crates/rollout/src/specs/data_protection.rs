@@ -4,7 +4,7 @@ use skep_api_types::mount::Mount;
 use skep_api_types::service::{Service, ServiceSpec};
 use skep_model::bind_mounts::{ANYWHERE, DataDirectories, are_nested, directory_of_bind_volume, may_hold_data};
 use skep_model::project_paths::{ANONYMOUS, VOLUME_PATH_LABEL};
-use skep_model::rollback::{describe_kept_settings, keep_data_protection, returns_to_earlier_node};
+use skep_model::rollback::{CONSTRAINTS, describe_kept_settings, keep_data_protection, returns_to_earlier_node};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -28,17 +28,44 @@ pub fn keep_present_node(restored: &mut ServiceSpec, present: &Service) -> Optio
         return None;
     }
     let name = restored.name.clone();
-    let is_last_update =
-        present.previous_spec.as_ref().is_some_and(|previous| previous.task_template.constraints() != own);
-    if is_last_update && matches!(present.update_state(), "updating" | "paused") {
+    let previous = present.previous_spec.as_ref().map(|previous| previous.task_template.constraints());
+    // The status of the update does not show that a task has recovered, or has failed before the last request.
+    let is_unfinished = matches!(present.update_state(), "updating" | "paused");
+    let is_undone = present.extensions.as_ref().and_then(|it| it.rollback_undoes_move).unwrap_or(is_unfinished);
+    if let Some(previous) = previous.filter(|previous| is_undone && *previous != own) {
+        // An even earlier node lacks what the service has written before this move.
+        if returns_to_earlier_node(previous, &present.spec.labels, own)
+            && returns_to_earlier_node(restored.task_template.constraints(), &present.spec.labels, previous)
+        {
+            restored.placement_mut().constraints = previous.to_vec();
+        }
         return Some(format!("service {name} returns to its earlier node, and to the data in its bind mounts there"));
     }
     let earlier = std::mem::replace(&mut restored.placement_mut().constraints, own.to_vec()).join(", ");
-    let kept = describe_kept_settings(&name, &["constraints"])?;
+    let kept = describe_kept_settings(&name, &[CONSTRAINTS])?;
     Some(format!(
         "{kept}. To return to its earlier ones, deploy it with {earlier}. If it runs elsewhere now, the bind mounts there \
          lack its latest writes"
     ))
+}
+
+/// Gives the `restored` spec of a service that stays on its new node the directories to which it writes there. The
+/// earlier ones are those of the node that it has left. Returns a warning if that changes it.
+pub fn keep_present_paths(restored: &mut ServiceSpec, present: &ServiceSpec) -> Option<String> {
+    let written = data_directories(restored).written;
+    let mut before = restored.task_template.mounts().to_vec();
+    before.retain(|old| old.kind == "bind" && written.contains(&old.source));
+    let mut kept = Vec::new();
+    for old in before {
+        let mut mounts = present.task_template.mounts().iter();
+        if let Some(new) =
+            mounts.find(|new| new.kind == old.kind && new.target == old.target && new.source != old.source)
+        {
+            put_mount(restored, Mount { source: new.source.clone(), ..old });
+            kept.push(new.source.as_str());
+        }
+    }
+    (!kept.is_empty()).then(|| format!("service {} goes on with {} on its new node", present.name, kept.join(", ")))
 }
 
 /// Keeps the `restored` spec of a rollback on the volumes that have replaced its bind mounts and anonymous volumes. The
@@ -174,6 +201,20 @@ mod tests {
             );
             let mut restored = on("old");
             assert!(edit_test_json(&mut restored, |spec| keep_present_node(spec, &present)).is_some());
+            assert_eq!(restored, on(expected));
+        }
+        // The managers know better than the status of the update.
+        for (first, state, is_undone, expected) in
+            [("old", "paused", false, "new"), ("old", "completed", true, "old"), ("oldest", "paused", true, "old")]
+        {
+            let present = decode_test_json(json!({
+                "Spec": on("new"),
+                "PreviousSpec": on("old"),
+                "UpdateStatus": {"State": state},
+                "Skep": {"RollbackUndoesMove": is_undone},
+            }));
+            let mut restored = on(first);
+            edit_test_json(&mut restored, |spec| keep_present_node(spec, &present));
             assert_eq!(restored, on(expected));
         }
     }

@@ -16,6 +16,7 @@ mod swarm_checks;
 use super::compose::project_loader::{StackFiles, find_stack_files};
 use super::print_warnings;
 use super::stack::list_objects::fetch_services_by_name;
+use super::stack::release::renamed_directories::follow_renamed_directories;
 use super::stack::release::report::Report;
 use super::stack::release::{self, BuiltProject};
 use super::stack::stored_variables::{fetch_variables, warn_of_shadowed_variables};
@@ -142,7 +143,7 @@ async fn build_and_deploy(
         Box::pin(builds::build_images(client, &project, &earlier, fork.is_some(), flags)).await?
     };
     Box::pin(paths.carry_out(client, &mut stack, &images, flags)).await?;
-    Box::pin(paths::follow_renamed_directories(client, &name, &stack, flags)).await?;
+    Box::pin(follow_renamed_directories(client, &name, &stack, &flags.rollout, flags.prune, flags.yes)).await?;
     Box::pin(paths::keep_way_back(client, &name, &stack, flags)).await?;
     // The volumes of the images have only now got their names.
     sealing::seal_mounts(seal.as_ref(), &mut stack)?;

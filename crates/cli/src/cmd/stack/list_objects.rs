@@ -8,6 +8,7 @@ use skep_api_types::network::Network;
 use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::Service;
 use skep_compose::NAMESPACE_LABEL;
+use skep_compose::Stack;
 use std::collections::BTreeMap;
 
 /// Lists a stack's objects of one kind (`services`, `tasks`, `networks`, `secrets` or `configs`). Services include
@@ -34,6 +35,17 @@ pub(super) async fn list_stack_objects<T: DeserializeOwned>(
 
 /// A stack's service as the daemon has stored it.
 pub(crate) type DeployedService = Lossless<Service>;
+
+/// Lists the deployed service `name`. If that is new, it may be one that is no longer in the files, under another name.
+pub(crate) fn predecessors_of<'a>(
+    name: &'a str,
+    stack: &'a Stack,
+    deployed: &'a BTreeMap<String, DeployedService>,
+) -> impl Iterator<Item = &'a DeployedService> {
+    let is_new = !deployed.contains_key(name);
+    let is_left_out = |name: &str| stack.services.iter().all(|service| service.name != name);
+    deployed.values().filter(move |old| old.spec.name == name || (is_new && is_left_out(&old.spec.name)))
+}
 
 /// Fetches a stack's services, keyed by name. The jobs of `stack run` are left out.
 pub(crate) async fn fetch_services_by_name(

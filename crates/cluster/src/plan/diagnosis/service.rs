@@ -15,6 +15,7 @@ use crate::plan::{ReconcilePlan, run_planners};
 use crate::store::Store;
 use crate::store_command::{ObjectKey, ObjectKind};
 use skep_model::Timestamp;
+use skep_model::id::format_swarm_object_id;
 use skep_model::node::NodeState;
 use skep_model::service::{RestartCondition, Service, ServiceMode, UpdateState};
 use skep_model::task::{Task, TaskState};
@@ -51,6 +52,13 @@ pub struct ServiceDiagnosis {
 /// An id source for dry-run plans.
 struct DryRunIdSource(u128);
 
+impl DryRunIdSource {
+    /// No task will ever have these ids, so they would only mislead.
+    fn remove_from(&self, line: &str) -> String {
+        (1..=self.0).fold(line.to_owned(), |line, id| line.replace(&format!(" {}", format_swarm_object_id(id)), ""))
+    }
+}
+
 impl IdSource for DryRunIdSource {
     fn next_u128(&mut self) -> u128 {
         self.0 += 1;
@@ -62,14 +70,15 @@ impl IdSource for DryRunIdSource {
 /// not their writes, so it works on any manager.
 pub fn diagnose_service(store: &Store, service: &Service, now: Timestamp) -> ServiceDiagnosis {
     let dirty = BTreeSet::from([ObjectKey::new(ObjectKind::Service, service.id.as_str())]);
-    let ReconcilePlan { report, .. } = run_planners(store, &dirty, now, &mut DryRunIdSource(0));
+    let mut ids = DryRunIdSource(0);
+    let ReconcilePlan { report, .. } = run_planners(store, &dirty, now, &mut ids);
     let tasks: Vec<&Arc<Task>> = store.tasks_of_service(service.id.as_str()).collect();
     let named = [format!("service {}:", service.spec.name), format!("service {} ", service.spec.name)];
     let about = |line: &&String| {
         named.iter().any(|name| line.starts_with(name.as_str()))
             || tasks.iter().any(|task| line.contains(task.id.as_str()))
     };
-    let mut waiting: Vec<String> = report.iter().filter(about).cloned().collect();
+    let mut waiting: Vec<String> = report.iter().filter(about).map(|line| ids.remove_from(line)).collect();
     let image = service.waiting_update().map(|waiting| &waiting.spec.task.container.image);
     let name = &service.spec.name;
     waiting.extend(image.map(|image| format!("the update waits for {image}: skep service rollback {name} cancels it")));

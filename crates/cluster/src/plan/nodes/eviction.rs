@@ -222,8 +222,8 @@ impl<'a> RemainingResources<'a> {
 /// Evicts a service's tasks that use an outdated copy of a volume. This happens if a user switches the volume to
 /// another node's copy just as a task is being scheduled.
 ///
-/// For a service with the `start-first` update order, also creates a replacement for each task on a drained node that
-/// has none, for example because an earlier replacement failed.
+/// Also looks again at its tasks on drained nodes, since a change of the service may have freed them from their data, or
+/// the replacement of a `start-first` task may have failed.
 pub(crate) fn evict_or_replace_service_tasks(draft: &mut DraftPlan<'_>, service: &Service) {
     if volumes::has_volume_affinity(service) {
         let is_misplaced = |task: &&Arc<Task>| task.is_active() && uses_superseded_volume_copy(&draft.store, task);
@@ -232,20 +232,23 @@ pub(crate) fn evict_or_replace_service_tasks(draft: &mut DraftPlan<'_>, service:
             evict_task(draft, &task, EvictionReason::StaleCopy);
         }
     }
-    if !is_start_first(service) {
-        return;
-    }
     let drained = |task: &&Arc<Task>| {
         let node = draft.store.node(task.node_id.as_str());
-        let drained =
-            |node: &Node| eviction_reason(&draft.store, node, task, &BTreeSet::new()) == Some(EvictionReason::Drained);
-        task.is_active() && node.is_some_and(|node| drained(node))
+        let drained = |node: &Node| {
+            node.spec.availability == Availability::Drain
+                && eviction_reason(&draft.store, node, task, &BTreeSet::new()) == Some(EvictionReason::Drained)
+        };
+        task.is_active() && !task.status.state.is_terminal() && node.is_some_and(|node| drained(node))
     };
     let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service.id.as_str()).filter(drained).cloned().collect();
     for task in tasks {
-        try_keep_task_until_replaced(draft, &task);
+        if !should_defer_eviction(draft, &task, EvictionReason::Drained) {
+            evict_task(draft, &task, EvictionReason::Drained);
+        }
     }
-    withdraw_needless_successors(draft, service);
+    if is_start_first(service) {
+        withdraw_needless_successors(draft, service);
+    }
 }
 
 /// Stops each successor that has found no node, if its task may stay after all, as when a drain was undone.

@@ -1,5 +1,6 @@
 //! What all kinds of service share: slots, the creation of tasks, and restarts.
 
+mod port_checks;
 pub(super) mod recent_failures;
 pub(super) mod restart;
 pub(super) mod slots;

@@ -1,21 +1,17 @@
 //! Groups a service's tasks by slot, and creates a slot's next task.
 
+use super::port_checks::{expect_ports_in_fork, is_known_to_listen};
 use super::recent_failures::{copy_failure_history_to_replacement, managers_support_task_failure_history};
-use crate::bind_mounts::{restore_path_labels, spec_that_requires_its_data};
+use crate::bind_mounts::{restore_path_labels, spec_that_requires_its_data, stays_with_bind_mounts};
 use crate::placement_constraint;
 use crate::plan::draft_plan::DraftPlan;
 use crate::secret_config_history::task_has_rollback_secrets_and_configs;
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::container::separate_anonymous_volumes;
-use skep_model::feature_level::FeatureLevel;
-use skep_model::fork::ForkPurpose;
-use skep_model::https_routing::ROUTES_LABEL;
-use skep_model::network::Protocol;
 use skep_model::node::{Availability, Node, NodeState};
-use skep_model::service::{RestartCondition, Service, ServiceSpec, TaskSpec, UpdateState};
-use skep_model::task::{STARTED_WITHOUT_LISTENER, Task, TaskState, TaskStatus};
-use skep_settings::FORK_PORTS;
+use skep_model::service::{RestartCondition, Service, TaskSpec, UpdateState};
+use skep_model::task::{Task, TaskState, TaskStatus};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -298,6 +294,11 @@ fn put_task_after(
         }
         _ => {}
     }
+    // By this mark a node knows a successor, for which it creates no directory that a crashed task has written to.
+    let continues = predecessor.is_some_and(|old| old.status.state != TaskState::Complete) && task.replaces.is_none();
+    if continues && !service.spec.mode.is_job() && stays_with_bind_mounts(&service.spec) {
+        task.start_not_before = task.start_not_before.max(draft.now);
+    }
     draft.add_action_to_report(|| {
         format!("service {}: new task {} for slot {}", service.spec.name, task.id, key.restart_history_key())
     });
@@ -312,15 +313,6 @@ pub(crate) fn must_replacement_listen(store: &Store, service: &Service, old: &Ta
         && !is_rollback
         && !is_task_up_to_date(store, service, old)
         && managers_support_task_failure_history(store)
-}
-
-/// Whether a task has routes or published TCP ports, and its node has found a listener for them.
-fn is_known_to_listen(store: &Store, task: &Task) -> bool {
-    let has_ports = task.service_labels.contains_key(ROUTES_LABEL)
-        || task.endpoint.ports.iter().any(|port| port.protocol == Protocol::Tcp);
-    let level = store.node(task.node_id.as_str()).and_then(|node| node.feature_level());
-    let has_problem = task.status.is_not_listening() || task.status.message.starts_with(STARTED_WITHOUT_LISTENER);
-    task.status.state == TaskState::Running && has_ports && level >= Some(FeatureLevel::PORT_CHECKS) && !has_problem
 }
 
 /// Creates a task that replaces `old` in `start-first` order, so that `old` is stopped only once the new task runs. If
@@ -407,20 +399,6 @@ pub(crate) fn new_task(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotK
         task.spec = draft.shared.intern_spec(&spec);
     }
     task
-}
-
-/// Sets [`Task::source_ports`] and [`Task::must_listen`] for the task of a server in a fork.
-fn expect_ports_in_fork(store: &Store, service: &Service, task: &mut Task) {
-    let ServiceSpec { name, labels, .. } = &service.spec;
-    let Some((fork, key)) = name.split_once('_').and_then(|(fork, key)| Some((store.fork(fork)?, key))) else { return };
-    let source = store.service_by_name(&format!("{}_{key}", fork.source));
-    let mut originals = source.into_iter().flat_map(|source| store.tasks_of_service(source.id.as_str()));
-    // Some tasks never listen on a published port, such as one for a debugger.
-    let source_listens = originals.any(|original| is_known_to_listen(store, original));
-    task.must_listen = source_listens || labels.contains_key(ROUTES_LABEL);
-    let ports = labels.get(FORK_PORTS).filter(|_| source_listens || fork.purpose == ForkPurpose::Rehearsal);
-    task.source_ports =
-        ports.into_iter().flat_map(|ports| ports.split(',')).filter_map(|port| port.parse().ok()).collect();
 }
 
 /// Whether a node satisfies the placement constraints of either the task's spec or its service's current spec. A

@@ -396,3 +396,34 @@ pub(super) fn failed_move_off_a_drained_node(lab: &Lab) -> Result<()> {
         Ok(())
     })
 }
+
+pub(super) fn failures_after_a_rename(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = |node: &str, directory: &str, command: &str| {
+        format!(
+            "name: shop\nservices:\n  db: {{image: busybox, restart: always, stop_grace_period: 100ms, \
+             command: [sh, -c, '{command}'], volumes: [/var/lib/{directory}:/data], \
+             deploy: {{update_config: {{monitor: 2s}}, placement: {{constraints: [node.hostname=={node}]}}}}}}\n"
+        )
+    };
+    let first = compose("h1", "old", "test ! -e /data/migrated && sleep 1000");
+    let project = Project::new(lab.node(1), &[("compose.yaml", &first)])?;
+    let expect_rows = || wait::until("the rows", || project.succeeds("exec shop_db.1 ls /data", &["rows"])).map(drop);
+    project.succeeds("deploy", &[])?;
+    shell(lab.node(1), "echo 1 >/var/lib/old/rows && mv /var/lib/old /var/lib/new")?;
+    project.write("compose.yaml", &compose("h1", "new", "touch /data/migrated; sleep 1000"))?;
+    project.succeeds("deploy", &["follows its data to /var/lib/new"])?;
+
+    // The first version cannot run on what the second has written.
+    shell(lab.node(1), "mv /var/lib/new /var/lib/old")?;
+    let printed = project.fails("stack rollback shop 1", &["follows its data to /var/lib/old"])?;
+    ensure!(!printed.contains("stays in /var/lib/new"), "{printed}");
+    expect_rows()?;
+
+    project.succeeds("service stop shop_db", &[])?;
+    shell(lab.node(2), "mkdir /var/lib/copy && echo 1 >/var/lib/copy/rows")?;
+    project.write("compose.yaml", &compose("h2", "copy", "false"))?;
+    project.fails("deploy --yes", &["shop_db goes on with /var/lib/copy on its new node"])?;
+    project.succeeds("service start shop_db", &[])?;
+    expect_rows()
+}

@@ -125,6 +125,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_keeps_the_path_with_the_data_when_a_rollback_or_a_move_fails",
+        options: || Options::for_test(2),
+        run: |lab| data_protection::failures_after_a_rename(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_moves_a_stopped_service_and_its_job_to_a_fresh_copy",
         options: || Options::for_test(2),
         run: |lab| data_protection::move_with_a_job(lab),

@@ -3,11 +3,13 @@
 
 use super::placement::has_several_replicas;
 use super::project_path::{join_inside, strictly_inside};
-use super::transfers::{TRANSFERS_LABEL, Transfer, is_rerun_by_update};
+use super::transfers::Transfer;
 use super::{Deployed, mounted_volumes};
 use crate::client::{build_query_string, encode_path_segment};
 use crate::cmd::stack::list_objects::DeployedService;
-use crate::cmd::stack::release::records::fetch_releases;
+use crate::cmd::stack::release::early_edits::{
+    TRANSFERS_LABEL, edit_service, is_rerun_by_update, require_no_release_in_progress,
+};
 use crate::cmd::stack::started_tasks::fetch_tasks;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
@@ -15,7 +17,6 @@ use serde_json::Value;
 use skep_api_types::mount::Mount;
 use skep_api_types::service::ServiceSpec;
 use skep_model::project_paths::ALREADY_RECEIVING;
-use skep_rollout::requests::{Update, update_service};
 use skep_rollout::specs::data_protection::{host_path_of, put_mount};
 use skep_rollout::specs::stopping::{is_autoscaled, scale_spec_to_saved_replicas, scale_spec_to_zero};
 use std::path::Path;
@@ -82,13 +83,6 @@ pub(super) async fn carry_over(
     println!(
         "The data is carried over. Its old places on the server are no longer used, and stay until you remove them"
     );
-    Ok(())
-}
-
-pub(super) async fn require_no_release_in_progress(client: &Client, stack: &str) -> CommandResult {
-    if fetch_releases(client, stack).await?.iter().any(|release| release.is_in_progress) {
-        return Err(anyhow!("another release of stack {stack} is in progress: deploy again when it has ended").into());
-    }
     Ok(())
 }
 
@@ -178,19 +172,6 @@ async fn start(client: &Client, users: &[&DeployedService]) -> CommandResult {
         .await?;
     }
     Ok(())
-}
-
-pub(super) async fn edit_service(
-    client: &Client,
-    service: &DeployedService,
-    edit: impl Fn(&mut ServiceSpec) -> skep_rollout::Result,
-) -> CommandResult {
-    let updated = update_service(client, &service.id, |present| {
-        let mut spec = present.editable_spec();
-        edit(&mut spec)?;
-        Ok(Some(Update { spec, ..Update::default() }))
-    });
-    Ok(updated.await?)
 }
 
 fn use_volumes(spec: &mut ServiceSpec, transfers: &[Transfer]) {

@@ -17,7 +17,6 @@ mod moved_directories;
 mod names;
 mod placement;
 mod project_path;
-mod renamed_directories;
 mod replaced_mounts;
 mod set_permissions;
 mod specs;
@@ -37,7 +36,6 @@ use crate::flags::stack::ProjectDeployFlags;
 use crate::{Client, CommandResult, terminal};
 use anyhow::anyhow;
 use layout::Placed;
-pub(super) use renamed_directories::follow_renamed_directories;
 use skep_api_types::node::Node;
 use skep_api_types::volume::VolumeCopy;
 use skep_compose::{MountedPaths, Project, Reading, Refusals, Stack};
@@ -322,17 +320,6 @@ fn earlier_paths(stack: &str, deployed: &Deployed, existing: &BTreeSet<String>) 
     }
     let mounts = deployed.values().flat_map(|old| old.spec.task_template.mounts());
     mounts.filter_map(path_of_volume).map(str::to_owned).collect()
-}
-
-/// Lists the deployed service `name`. If that is new, it may be one that is no longer in the files, under another name.
-fn predecessors_of<'a>(
-    name: &'a str,
-    stack: &'a Stack,
-    deployed: &'a Deployed,
-) -> impl Iterator<Item = &'a DeployedService> {
-    let is_new = !deployed.contains_key(name);
-    let is_left_out = |name: &str| stack.services.iter().all(|service| service.name != name);
-    deployed.values().filter(move |old| old.spec.name == name || (is_new && is_left_out(&old.spec.name)))
 }
 
 fn mounted_volumes(deployed: &Deployed) -> BTreeSet<String> {

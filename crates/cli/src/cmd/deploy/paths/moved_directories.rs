@@ -1,9 +1,9 @@
 //! Looks whether a service finds the data of a server's directory on the node that a deploy gives it.
 
-use super::transfers::is_rerun_by_update;
-use super::{Deployed, predecessors_of};
+use super::Deployed;
 use crate::cmd::operation::is_unsupported;
-use crate::cmd::stack::list_objects::DeployedService;
+use crate::cmd::stack::list_objects::{DeployedService, predecessors_of};
+use crate::cmd::stack::release::early_edits::is_rerun_by_update;
 use crate::cmd::stack::server_directories::{
     fetch_used_nodes, measure_directory, survey_directory, written_directories,
 };

@@ -1,6 +1,7 @@
 //! Finds the edits that put something else in the place of a named volume or a server's directory with data.
 
-use super::{Deployed, fetch_volumes, predecessors_of};
+use super::{Deployed, fetch_volumes};
+use crate::cmd::stack::list_objects::predecessors_of;
 use crate::cmd::stack::server_directories::has_data_moved;
 use crate::{Client, CommandResult};
 use skep_api_types::mount::Mount;

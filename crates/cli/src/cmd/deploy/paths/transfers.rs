@@ -3,6 +3,7 @@
 use super::layout::{Form, PathVolume, Placed};
 use super::{Deployed, mounted_volumes};
 use crate::cmd::stack::list_objects::DeployedService;
+use crate::cmd::stack::release::early_edits::{TRANSFERS_LABEL, is_rerun_by_update};
 use crate::cmd::stack::started_tasks::{container_of, fetch_tasks, last_started_tasks};
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
@@ -15,9 +16,6 @@ use skep_rollout::specs::data_protection::{host_path_of, path_of_volume};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
-
-/// Label of a service that is stopped for transfers. It lists them all, so that the next deploy can finish them.
-pub(super) const TRANSFERS_LABEL: &str = "skep-carry-over";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Transfer {
@@ -67,13 +65,6 @@ pub(super) async fn find_transfers(
         }
     }
     Ok(transfers)
-}
-
-/// Whether an update would run the service again. The release itself gives such a service its volumes.
-pub(super) fn is_rerun_by_update(service: &DeployedService) -> bool {
-    let never_restarts = service.spec.task_template.restart_policy.as_ref().is_some_and(|it| it.condition == "none");
-    let has_ended = service.status.as_ref().is_some_and(|counts| counts.running_tasks == 0);
-    service.spec.mode.is_job() || (never_restarts && has_ended && !service.spec.labels.contains_key(TRANSFERS_LABEL))
 }
 
 fn mount_at<'a>(service: &'a DeployedService, target: &str) -> Option<&'a Mount> {

@@ -1,10 +1,9 @@
 //! Names the present node of a service before a release first moves it away from a server's directory. A rollback only
 //! restores the earlier constraints, so without one it would start the earlier version on the new node, without its data.
 
-use super::carry_over::{edit_service, require_no_release_in_progress};
 use super::moved_directories::{has_name, named_node, newly_named_node};
-use super::transfers::is_rerun_by_update;
 use crate::cmd::stack::list_objects::{DeployedService, fetch_services_by_name};
+use crate::cmd::stack::release::early_edits::{edit_service, is_rerun_by_update, require_no_release_in_progress};
 use crate::cmd::stack::server_directories::{fetch_used_nodes, measure_directory};
 use crate::flags::stack::ProjectDeployFlags;
 use crate::{Client, CommandResult};

@@ -7,6 +7,7 @@
 mod data_protection;
 mod defaults;
 mod earlier_nodes;
+pub(crate) mod early_edits;
 mod file_versions;
 mod hidden_data;
 pub(super) mod history;
@@ -18,6 +19,7 @@ mod older_managers;
 mod plan;
 pub(crate) mod readable_specs;
 pub(crate) mod records;
+pub(crate) mod renamed_directories;
 pub(crate) mod report;
 pub(super) mod rollback;
 mod rollback_variables;

@@ -3,6 +3,7 @@
 use super::earlier_nodes::find_data_on_earlier_node;
 use super::hidden_data::{find_return_to_other_data, hidden_data_warnings};
 use super::records::original_number;
+use super::renamed_directories::follow_renamed_directories;
 use super::report::Report;
 use super::{Candidate, history, names_of_one_shot_services, records, rollback_variables, rollout, watch};
 use crate::cmd::stack::list_objects::{self, DeployedService};
@@ -50,7 +51,7 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
         history = watch::fetch_settled_releases(client, name).await?;
     }
     println!("Rolling back stack {name} to release {}", target.number);
-    let deployed = list_objects::fetch_services_by_name(client, name).await?;
+    let mut deployed = list_objects::fetch_services_by_name(client, name).await?;
     rollback_variables::compare_with_present(client, name, &mut target, &history, &deployed, flags.keep_variables)
         .await?;
     let target = &target;
@@ -78,6 +79,10 @@ pub(in crate::cmd::stack) async fn roll_back(client: &Client, flags: &RollbackFl
     require_volumes_exist(client, &stack, target, &deployed).await?;
     if !flags.yes {
         require_directories_in_place(client, &stack, target, &deployed, &to_remove).await?;
+    }
+    let prunes = !to_remove.is_empty();
+    if Box::pin(follow_renamed_directories(client, name, &stack, &flags.rollout, prunes, flags.yes)).await? {
+        deployed = list_objects::fetch_services_by_name(client, name).await?;
     }
     print_warnings(&hidden_data_warnings(&stack, &deployed));
     let one_shot = names_of_one_shot_services(&stack.services);

@@ -1,6 +1,7 @@
 //! Records on which node each replica has used its bind mounts, and explains that in `service why`.
 
 use super::after_restore::{describe_choices, explain_doubt, find_stale_directory};
+use super::moves::{explain_failed_move, follow_move, record_arrival};
 use super::placement::find_namesake;
 use crate::bind_mounts::{
     data_directories, data_loss_warning, find_excluded_home, find_home, has_any_of, homes_of_service, how_to_move,
@@ -26,22 +27,24 @@ const REMOVED_SERVICES_MAX: usize = 500;
 /// Makes the node of each task that has found its bind mounts the home of its replica.
 pub(in crate::plan) fn record_bind_mount_homes(draft: &mut DraftPlan<'_>, service: &Service) {
     let name = &service.spec.name;
-    let known = homes_of_service(&draft.store, name);
-    let mut homes = known.cloned().unwrap_or_default();
+    let mut homes = homes_of_service(&draft.store, name).cloned().unwrap_or_default();
     if stays_with_bind_mounts(&service.spec) || is_being_freed(service) {
         homes.stack = stack_of(&service.spec).to_owned();
         for (replica, mut home) in homes_of_present_tasks(&draft.store, service) {
             if let Some(earlier) = homes.replicas.get(&replica) {
                 home.since = start_of_stay(draft, service, earlier, &home);
             }
+            record_arrival(&draft.store, service, &mut homes, &replica, &home);
             set_home(&mut homes, replica, home);
         }
+        homes.unconfirmed_move = homes.unconfirmed_move.take().and_then(|moving| follow_move(draft, service, moving));
     } else {
+        homes.unconfirmed_move = None;
         // The service may now write to its directories anywhere. A rollback needs the homes of earlier ones.
         homes.replicas.retain(|_, home| !has_any_of(home, &data_directories(&service.spec.task)));
     }
     let homes = Some(homes).filter(|homes| !homes.replicas.is_empty());
-    if homes.as_ref() == known {
+    if homes.as_ref() == homes_of_service(&draft.store, name) {
         return;
     }
     let forgotten = services_to_forget(&draft.store);
@@ -122,6 +125,7 @@ pub(in crate::plan) fn explain_bind_mounts(store: &Store, service: &Service) -> 
     if !stays_with_bind_mounts(&service.spec) {
         return lines;
     }
+    lines.extend(explain_failed_move(store, service));
     let name = &service.spec.name;
     let tasks = store.tasks_of_service(service.id.as_str()).filter(|task| task.is_active());
     let nodes: BTreeSet<_> = tasks.filter_map(|task| find_home(store, task)).map(|home| &home.node).collect();

@@ -1,12 +1,10 @@
 //! Gives deployed services the new path of a server's directory that the user has moved. That happens before the
 //! release, because one that fails would otherwise return to the earlier path, and start empty there.
 
-use super::carry_over::{edit_service, require_no_release_in_progress};
-use super::predecessors_of;
-use super::transfers::is_rerun_by_update;
-use crate::cmd::stack::list_objects::fetch_services_by_name;
+use super::early_edits::{edit_service, is_rerun_by_update, require_no_release_in_progress};
+use crate::cmd::stack::list_objects::{fetch_services_by_name, predecessors_of};
 use crate::cmd::stack::server_directories::has_data_moved;
-use crate::flags::stack::ProjectDeployFlags;
+use crate::flags::stack::RolloutFlags;
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::mount::Mount;
@@ -16,20 +14,24 @@ use skep_rollout::wait::convergence::wait_for_services;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-pub(in crate::cmd::deploy) async fn follow_renamed_directories(
+/// `prunes` says whether the release removes the services that `stack` lacks, and `is_confirmed` whether the user has
+/// given `--yes`. Returns whether it has changed a service.
+pub(crate) async fn follow_renamed_directories(
     client: &Client,
     name: &str,
     stack: &Stack,
-    flags: &ProjectDeployFlags,
-) -> CommandResult {
+    flags: &RolloutFlags,
+    prunes: bool,
+    is_confirmed: bool,
+) -> CommandResult<bool> {
     let mut mounts = stack.services.iter().flat_map(|service| service.spec.task_template.mounts());
-    if flags.rollout.diff || !mounts.any(|mount| host_path_of(mount).is_some()) {
-        return Ok(());
+    if flags.diff || !mounts.any(|mount| host_path_of(mount).is_some()) {
+        return Ok(false);
     }
     let deployed = fetch_services_by_name(client, name).await?;
     let mut moved = BTreeMap::<&str, Vec<Mount>>::new();
     for service in &stack.services {
-        let is_replaced = |name: &str| flags.prune || name == service.name;
+        let is_replaced = |name: &str| prunes || name == service.name;
         for before in predecessors_of(&service.name, stack, &deployed) {
             if !is_replaced(&before.spec.name) || is_rerun_by_update(before) {
                 continue;
@@ -40,7 +42,7 @@ pub(in crate::cmd::deploy) async fn follow_renamed_directories(
                     && !has_same_data(old, new)
                     && has_data_moved(client, before, old, new).await?
                 {
-                    require_no_other_user(stack, old, new, flags)?;
+                    require_no_other_user(stack, old, new, is_confirmed)?;
                     let mount = Mount { target: old.target.clone(), read_only: old.read_only, ..new.clone() };
                     moved.entry(&before.spec.name).or_default().push(mount);
                 }
@@ -48,7 +50,7 @@ pub(in crate::cmd::deploy) async fn follow_renamed_directories(
         }
     }
     if moved.is_empty() {
-        return Ok(());
+        return Ok(false);
     }
     require_no_release_in_progress(client, name).await?;
     for (service, mounts) in &moved {
@@ -62,22 +64,21 @@ pub(in crate::cmd::deploy) async fn follow_renamed_directories(
     }
     let names = Vec::from_iter(moved.keys().map(|&name| name.to_owned()));
     // The release may be meant to repair these services.
-    if let Err(error) = wait_for_services(client, Some(name), &names, &[], flags.rollout.timeout.progress_timeout).await
-    {
+    if let Err(error) = wait_for_services(client, Some(name), &names, &[], flags.timeout.progress_timeout).await {
         eprintln!("WARNING: {error}");
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Fails if the files still give a service the directory of `old`, whose data is in that of `new`.
-fn require_no_other_user(stack: &Stack, old: &Mount, new: &Mount, flags: &ProjectDeployFlags) -> CommandResult {
+fn require_no_other_user(stack: &Stack, old: &Mount, new: &Mount, is_confirmed: bool) -> CommandResult {
     let Some((from, to)) = host_path_of(old).zip(host_path_of(new)) else { return Ok(()) };
     let is_emptied = |path: &str| Path::new(path).starts_with(from) && !Path::new(path).starts_with(to);
     for service in &stack.services {
         if service.spec.task_template.mounts().iter().filter_map(host_path_of).any(is_emptied) {
             let problem = format!("service {} still mounts {from}, whose data has been moved to {to}", service.name);
             // Scripts that were written for 0.4 deploy with the older reading, and give no --yes.
-            if !flags.yes && Reading::of(&service.spec) == Reading::Compose {
+            if !is_confirmed && Reading::of(&service.spec) == Reading::Compose {
                 return Err(anyhow!("{problem}. Change its path too, or add --yes to let it start empty").into());
             }
             eprintln!("WARNING: {problem}");
