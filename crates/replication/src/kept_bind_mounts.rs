@@ -5,8 +5,9 @@ use crate::older_nodes::has_mirror_checks;
 use crate::target_checks::{required_mount, requirements_only};
 use futures_util::future::try_join_all;
 use skep_manager::ControlApi;
-use skep_model::bind_mounts::may_hold_data;
+use skep_model::bind_mounts::{may_hold_data, names_a_node};
 use skep_model::container::{Mount, MountKind};
+use skep_model::id::NodeId;
 use skep_model::project_paths::{PathKind, path_label};
 use skep_model::service::{FailureAction, ServiceMode, ServiceSpec, TaskContainerSpec, TaskSpec, UpdateOrder};
 use skep_model::task::{Task, TaskState};
@@ -36,11 +37,17 @@ pub async fn check_kept_bind_mounts(
     if !stops_tasks_first(&service.spec, next) {
         return Ok(());
     }
+    // A path of the previous spec may be on another node, unless the successor has to run on this one.
+    let has_no_choice =
+        control.nodes().len() == 1 || next.task.placement.constraints.iter().any(|constraint| names_a_node(constraint));
+    let homes = control.bind_mount_nodes(next);
+    let previous_on =
+        |node: &NodeId| service.previous_spec.as_deref().filter(|_| has_no_choice || homes.contains_key(node.as_str()));
     let mut by_node = BTreeMap::new();
     for task in control.tasks_of_service(&service.id) {
         if task.is_active()
             && task.status.state == TaskState::Running
-            && let Some(kept) = with_only_kept_bind_mounts(&task, next, is_rollback)
+            && let Some(kept) = with_only_kept_bind_mounts(&task, previous_on(&task.node_id), next, is_rollback)
         {
             by_node.insert(task.node_id.clone(), kept);
         }
@@ -64,16 +71,23 @@ fn stops_tasks_first(present: &ServiceSpec, next: &ServiceSpec) -> bool {
     replaces_tasks && stays && wants_tasks && !is_exempt
 }
 
-/// Leaves out the bind mounts that are new in `next`, because a limited identity must not learn which paths a node has.
-/// Returns `None` if no others remain.
-fn with_only_kept_bind_mounts(task: &Task, next: &ServiceSpec, is_rollback: bool) -> Option<Task> {
+/// Leaves out the bind mounts that neither the task nor the `previous` spec has, because a limited identity must not
+/// learn which paths a node has. Returns `None` if no others remain.
+fn with_only_kept_bind_mounts(
+    task: &Task,
+    previous: Option<&ServiceSpec>,
+    next: &ServiceSpec,
+    is_rollback: bool,
+) -> Option<Task> {
     let mut mounts: Vec<Mount> = next.task.container.mounts.iter().filter_map(required_mount).collect();
     let earlier = || task.spec.container.mounts.iter().filter_map(required_mount);
     let mut labels = next.task.container.labels.clone();
     let would_be_created =
         |mount: &Mount| labels.get(&path_label(&mount.target)).is_some_and(|kind| kind == PathKind::Host.name());
-    let is_known =
-        |new: &Mount| earlier().any(|old| old.source == new.source) || (is_rollback && would_be_created(new));
+    let before = || previous.into_iter().flat_map(|spec| &spec.task.container.mounts).filter_map(required_mount);
+    let returns =
+        |new: &Mount| if would_be_created(new) { is_rollback } else { before().any(|old| old.source == new.source) };
+    let is_known = |new: &Mount| earlier().any(|old| old.source == new.source) || returns(new);
     mounts.retain(|new| new.kind == MountKind::Bind && is_known(new));
     labels.retain(|key, kind| kind == PathKind::Host.name() && mounts.iter().any(|it| *key == path_label(&it.target)));
     // The node creates a missing directory that has such a label. That is wrong only if the task has written to it.
@@ -111,6 +125,20 @@ async fn ask_node(control: &ControlApi, task: &Task) -> Result<()> {
 mod tests {
     use super::*;
     use skep_model::service::UpdateConfig;
+
+    #[test]
+    fn a_path_of_the_previous_spec_is_checked_but_a_new_one_is_not() {
+        let mounting = |source: &str| {
+            let mut spec = ServiceSpec::default();
+            spec.task.container.mounts.push(Mount { kind: MountKind::Bind, source: source.into(), ..Mount::default() });
+            spec
+        };
+        let task = Task { spec: Arc::new(mounting("/srv/new").task), ..Task::default() };
+        let previous = mounting("/srv/old");
+        let is_checked = |next: &ServiceSpec| with_only_kept_bind_mounts(&task, Some(&previous), next, false).is_some();
+        assert!(is_checked(&previous));
+        assert!(!is_checked(&mounting("/srv/other")));
+    }
 
     #[test]
     fn only_an_update_that_stops_a_task_for_a_successor_on_its_node_is_checked() {

@@ -2,7 +2,8 @@
 //! itself, so it is not in the compose file, and `stack deploy` and clients before 0.5 send a spec without it.
 
 use skep_model::bind_mounts::{ANYWHERE, BIND_MOUNTS_LABEL, DataDirectories, STAY, names_a_node};
-use skep_model::service::ServiceSpec;
+use skep_model::rollback::returns_to_earlier_node;
+use skep_model::service::{Service, ServiceSpec};
 
 /// Gives `spec` the label if the service has it `before`, or if the managers know on which node it has used its
 /// directories, as after `stack rm`. Returns the warning for the user.
@@ -47,6 +48,30 @@ pub(super) fn describe_return_to_data(
     ))
 }
 
+/// Warns if a rollback would exchange a directory to which the service writes for an earlier one, or for that of an
+/// earlier node.
+pub(super) fn describe_directory_left_behind(service: &Service) -> Option<String> {
+    let previous = service.previous_spec.as_ref()?;
+    let constraints = &previous.task.placement.constraints;
+    if returns_to_earlier_node(constraints, &service.spec.labels, &service.spec.task.placement.constraints) {
+        return Some(format!(
+            "service {} returns to its bind mounts with {}, because its move has not succeeded. Anything that it has \
+             written on the other node stays on that node.",
+            service.spec.name,
+            constraints.join(", ")
+        ));
+    }
+    let present = DataDirectories::of_mounts(&service.spec.task.container.mounts);
+    let earlier = DataDirectories::of_mounts(&previous.task.container.mounts);
+    let left = present.written.iter().find(|directory| !earlier.overlaps(directory))?;
+    let resumed = earlier.written.iter().find(|directory| !present.overlaps(directory))?;
+    Some(format!(
+        "service {} goes back to {resumed}, and no longer sees what it has written to {left}. To undo that, roll it back \
+         again.",
+        service.spec.name
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -73,6 +98,20 @@ mod tests {
         assert_eq!(label_after(untied.clone(), None, true).as_deref(), Some(STAY));
         assert_eq!(label_after(untied.clone(), Some(&untied), false), None);
         assert_eq!(label_after(untied, None, false), None);
+    }
+
+    #[test]
+    fn only_a_rollback_to_another_directory_gets_a_warning() {
+        let warning = |earlier: &str| {
+            let previous_spec = Some(Box::new(spec(earlier, &[])));
+            describe_directory_left_behind(&Service {
+                spec: spec("/srv/new", &[]),
+                previous_spec,
+                ..Service::default()
+            })
+        };
+        assert!(warning("/srv/old").unwrap().contains("goes back to /srv/old"));
+        assert_eq!(warning("/srv/new"), None);
     }
 
     #[test]

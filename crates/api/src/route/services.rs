@@ -1,7 +1,7 @@
 //! `/services` and `/tasks`.
 
 use super::data_loss_warnings::collect_data_loss_warnings;
-use super::kept_bind_mount_tie::{describe_return_to_data, keep_bind_mount_tie};
+use super::kept_bind_mount_tie::{describe_directory_left_behind, describe_return_to_data, keep_bind_mount_tie};
 use super::removed_labels_warning::removed_skep_labels_warning;
 use super::service_backups;
 use crate::backend::ApiBackend;
@@ -23,7 +23,7 @@ use skep_manager::control::autoscaling::ignored_count_warning;
 use skep_manager::control::{is_undone_already, missing_backup_labels};
 use skep_model::container::MountKind;
 use skep_model::node_images_and_volumes::{ImagesByNode, normalise_image_name};
-use skep_model::rollback::describe_kept_settings;
+use skep_model::rollback::{CONSTRAINTS, describe_kept_settings};
 use skep_model::service::{ClusterNetwork, PullCredentials, Service as Model, ServiceMode, ServiceSpec as ModelSpec};
 use skep_model::stored::UnknownFields;
 use skep_model::task::Task as TaskModel;
@@ -276,7 +276,10 @@ pub(crate) async fn update(
         }
         // A rollback takes the previous spec with its pin, and the update itself reports a missing service.
         Some(present) => {
-            Vec::from_iter(describe_kept_settings(&present.spec.name, &control.settings_kept_by_rollback(present)))
+            let kept = control.settings_kept_by_rollback(present);
+            // A service that stays on its new node keeps the directories that it has there.
+            let left_behind = describe_directory_left_behind(present).filter(|_| !kept.contains(&CONSTRAINTS));
+            describe_kept_settings(&present.spec.name, &kept).into_iter().chain(left_behind).collect()
         }
         None => Vec::new(),
     };

@@ -340,7 +340,9 @@ pub(super) fn move_with_a_job(lab: &Lab) -> Result<()> {
     shell(lab.node(2), "mkdir /var/lib/db && echo 1 >/var/lib/db/rows && touch -d 2020-01-01 /var/lib/db/rows")?;
     project.write("compose.yaml", &compose("h2"))?;
     project.fails("deploy", &["while node h1 has newer files"])?;
-    shell(lab.node(2), "touch /var/lib/db/rows")?;
+    shell(lab.node(2), "touch /var/lib/db/rows && cd /var/lib/db && mkdir db && mv rows db")?;
+    project.fails("deploy", &["has files in /var/lib/db/db, unlike node h1"])?;
+    shell(lab.node(2), "cd /var/lib/db && mv db/rows . && rmdir db")?;
     project.succeeds("deploy", &[])?;
     project.succeeds("exec shop_db.1 ls /data", &["rows"])?;
 

@@ -161,7 +161,10 @@ async fn compare_with_origin(
                     "Service {name} still runs on node {source}, so the copy of {directory} on node {target} may lack \
                      its latest writes. To keep those, run skep service stop {name}, {REPLACE_COPY}."
                 )),
-                Some(original) => compare_copies(&new.name, directory, (from, &original), (to, &copy)),
+                Some(original) => match compare_copies(&new.name, directory, (from, &original), (to, &copy)) {
+                    None if original.bytes > 0 => find_nested_copy(client, &new.name, directory, from, to).await?,
+                    problem => problem,
+                },
             };
             if problem.is_some() {
                 return Ok(problem);
@@ -169,6 +172,27 @@ async fn compare_with_origin(
         }
     }
     Ok(None)
+}
+
+/// Describes a copy that is one level too deep, where `cp`, `scp` and `rsync` put it if the target exists already.
+async fn find_nested_copy(
+    client: &Client,
+    service: &str,
+    directory: &str,
+    from: &Node,
+    to: &Node,
+) -> CommandResult<Option<String>> {
+    let Some(name) = Path::new(directory).file_name() else { return Ok(None) };
+    let inner = Path::new(directory).join(name).display().to_string();
+    let is_nested = measure_directory(client, &to.id, &inner).await?.is_some_and(|bytes| bytes > 0)
+        && measure_directory(client, &from.id, &inner).await? == Some(0);
+    Ok(is_nested.then(|| {
+        format!(
+            "Service {service} may not find its data on node {}, which has files in {inner}, unlike node {}. If that is \
+             the copy, move its files up to {directory}.",
+            to.description.hostname, from.description.hostname
+        )
+    }))
 }
 
 /// The managers record no node for some services, such as one with a standby; a constraint may still name it.

@@ -102,7 +102,7 @@ fn the_way_back_outlasts_an_update_that_changes_no_task() {
         let (mut world, id) = cluster_with(database());
         fail_update(&mut world, &id, FailureAction::Pause, move_to_n3);
         world.update_service(&id, |spec| drop(spec.labels.insert("team".into(), "shop".into())));
-        wait(&mut world, 10);
+        wait(&mut world, 2);
         undo(&mut world, &id);
         assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
     }
@@ -134,7 +134,7 @@ fn a_task_that_has_recovered_from_a_paused_move_keeps_its_newer_data() {
     for undo in [roll_back, deploy_original] {
         let (mut world, id) = cluster_with(database());
         fail_update(&mut world, &id, FailureAction::Pause, move_to_n3);
-        wait(&mut world, 3600);
+        wait(&mut world, 10);
         undo(&mut world, &id);
         assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
     }
@@ -161,7 +161,7 @@ fn the_way_back_outlasts_scaling_whatever_the_failure_action() {
                 fail_update(&mut world, &id, on_failure, move_to_n3);
                 for count in counts {
                     world.scale_service(&id, *count);
-                    wait(&mut world, 10);
+                    wait(&mut world, 2);
                 }
                 undo(&mut world, &id);
                 assert_eq!(world.scale_service(&id, 1), ["n2"], "{on_failure:?} {counts:?}");
@@ -196,8 +196,10 @@ fn a_service_that_was_removed_right_after_its_move_keeps_the_new_node() {
 fn the_diagnosis_of_a_failed_move_names_the_way_back() {
     let (mut world, id) = cluster_with(database());
     fail_update(&mut world, &id, FailureAction::Continue, move_to_n3);
+    world.set_availability("n2", Availability::Drain);
     let causes = diagnose_service(&world.store, world.store.service(id.as_str()).unwrap(), world.now).causes;
-    assert!(causes.iter().any(|line| line.ends_with("--constraint-add node.hostname==n2 db")), "{causes:?}");
+    let advice = causes.iter().find(|line| line.ends_with("--constraint-add node.hostname==n2 db")).unwrap();
+    assert!(advice.contains("--availability active n2"), "{advice}");
 }
 
 #[test]

@@ -6,17 +6,19 @@ use crate::bind_mount_moves::{find_failed_move, is_on_new_node};
 use crate::bind_mounts::{command_to_name_node, homes_of_service, is_named_by, is_return};
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::tasks::slots::has_exited_on_its_own;
+use crate::plan::updates::progress::{effective_update_config, monitoring_period};
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::bind_mounts::{BindMountHome, BindMountHomes, BindMountMove};
+use skep_model::node::Availability;
 use skep_model::service::{Service, UpdateState};
 use skep_model::task::{Task, TaskState};
 use skep_model::task_bind_mounts::constraints_that_name_a_node;
 use std::time::Duration;
 
-/// A task that has run this long has the newer data, even if others have failed before it.
+/// A task that has run this long has the newer data, whatever its update says.
 const TAKEOVER_TIME: Duration = Duration::from_secs(60);
-/// The same for a move in which nothing has failed, and that no update judges.
+/// Stands in for an update's monitoring period that is shorter, or if no update judges the task.
 const SETTLING_TIME: Duration = Duration::from_secs(5);
 
 /// Begins or ends a move when `home` is about to become the home of `replica`.
@@ -74,7 +76,15 @@ pub(super) fn follow_move(
         Some(UpdateState::RollbackCompleted) => true,
         _ => false,
     };
-    let required = if has_failed || is_judged { TAKEOVER_TIME } else { SETTLING_TIME };
+    let has_crashed = has_failed && tasks.iter().any(|task| has_exited_on_its_own(task));
+    let required = if has_crashed {
+        // The tasks before it have ended within one period, so one that outlasts two has been repaired.
+        monitoring_period(&effective_update_config(service)).max(SETTLING_TIME).saturating_mul(2).min(TAKEOVER_TIME)
+    } else if has_failed || is_judged {
+        TAKEOVER_TIME
+    } else {
+        SETTLING_TIME
+    };
     for task in tasks.iter().filter(|task| task.running_at.is_set()) {
         let runs = task.is_active() && !task.ended_at.is_set() && !service.pending_delete;
         let is_proof = if runs { has_passed } else { !has_failed && task.status.state != TaskState::Failed };
@@ -111,8 +121,15 @@ pub(in crate::plan) fn follow_move_of_removed_service(draft: &mut DraftPlan<'_>,
 pub(super) fn explain_failed_move(store: &Store, service: &Service) -> Option<String> {
     let spec = &service.spec;
     let failed = find_failed_move(store, &spec.name).filter(|it| it.failed_at.is_set() && !is_return(store, spec))?;
+    let earlier = store.nodes().find(|node| is_named_by(&failed.way_back, node))?;
+    let host = &earlier.description.hostname;
+    let activate = match earlier.spec.availability {
+        Availability::Active => String::new(),
+        _ => format!("skep node update --availability active {host}; "),
+    };
     Some(format!(
-        "a task has failed since the move to another node. To return to the data on the earlier one: {}",
+        "a task has failed since the move from node {host}. To return to the data there, without anything written since: \
+         {activate}{}",
         command_to_name_node(spec, failed.way_back.first()?)
     ))
 }
