@@ -111,7 +111,7 @@ pub(crate) fn effective_update_config(service: &Service) -> UpdateConfig {
 /// Returns for how long after a new task's start its exit counts as a failure of the update. As in Docker Swarm, the
 /// period is extended to cover the update delay. Otherwise a crash during that delay would be ignored, and the update
 /// would go on to the next replica.
-pub(crate) fn monitoring_period(config: &UpdateConfig) -> Duration {
+pub(super) fn monitoring_period(config: &UpdateConfig) -> Duration {
     config.monitor.max(config.delay)
 }
 

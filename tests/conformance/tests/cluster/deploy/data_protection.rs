@@ -247,7 +247,7 @@ pub(super) fn failed_move_of_a_shared_directory(lab: &Lab) -> Result<()> {
     };
     expect_node("h1")?;
     project.write("compose.yaml", &format!("{web}  worker{}", worker.replace("node.hostname==h2", "")))?;
-    project.succeeds("deploy --diff", &["shop_worker shares a directory with shop_web"])?;
+    project.fails("deploy", &["shop_worker shares a directory with shop_web"])?;
     // A move that has succeeded stays, also if the rollback brings back the earlier names.
     project.write("compose.yaml", &compose("h2", "sleep 1000").replace("web", "site").replace("worker", "jobs"))?;
     project.succeeds("deploy --prune", &[])?;
@@ -340,7 +340,9 @@ pub(super) fn move_with_a_job(lab: &Lab) -> Result<()> {
     shell(lab.node(2), "mkdir /var/lib/db && echo 1 >/var/lib/db/rows && touch -d 2020-01-01 /var/lib/db/rows")?;
     project.write("compose.yaml", &compose("h2"))?;
     project.fails("deploy", &["while node h1 has newer files"])?;
-    shell(lab.node(2), "touch /var/lib/db/rows && cd /var/lib/db && mkdir db && mv rows db")?;
+    shell(lab.node(2), "touch /var/lib/db/rows")?;
+    project.fails("deploy", &["but node h2 has only 2."])?;
+    shell(lab.node(2), "cd /var/lib/db && seq 1000 >rows && mkdir db && mv rows db")?;
     project.fails("deploy", &["has files in /var/lib/db/db, unlike node h1"])?;
     shell(lab.node(2), "cd /var/lib/db && mv db/rows . && rmdir db")?;
     project.succeeds("deploy", &[])?;
@@ -412,8 +414,10 @@ pub(super) fn failures_after_a_rename(lab: &Lab) -> Result<()> {
     let project = Project::new(lab.node(1), &[("compose.yaml", &first)])?;
     let expect_rows = || wait::until("the rows", || project.succeeds("exec shop_db.1 ls /data", &["rows"])).map(drop);
     project.succeeds("deploy", &[])?;
-    shell(lab.node(1), "echo 1 >/var/lib/old/rows && mv /var/lib/old /var/lib/new")?;
+    shell(lab.node(1), "cd /var/lib && echo 1 >old/rows && mkdir new && mv old new")?;
     project.write("compose.yaml", &compose("h1", "new", "touch /data/migrated; sleep 1000"))?;
+    project.fails("deploy", &["its files seem to be in /var/lib/new/old"])?;
+    shell(lab.node(1), "cd /var/lib && mv new/old . && rmdir new && mv old new")?;
     project.succeeds("deploy", &["follows its data to /var/lib/new"])?;
 
     // The first version cannot run on what the second has written.
@@ -428,4 +432,25 @@ pub(super) fn failures_after_a_rename(lab: &Lab) -> Result<()> {
     project.fails("deploy --yes", &["shop_db goes on with /var/lib/copy on its new node"])?;
     project.succeeds("service start shop_db", &[])?;
     expect_rows()
+}
+
+/// The usual advice is to replace the copy, on which the service that has moved first has written since.
+pub(super) fn late_move_of_a_partner(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let compose = |web: &str, worker: &str| {
+        let service = |node: &str| {
+            format!(
+                "{{image: busybox, command: sleep 1000, stop_grace_period: 100ms, volumes: [/var/lib/uploads:/data], \
+                 deploy: {{update_config: {{monitor: 1s}}, placement: {{constraints: [node.hostname=={node}]}}}}}}"
+            )
+        };
+        format!("name: shop\nservices:\n  web: {}\n  worker: {}\n", service(web), service(worker))
+    };
+    for node in lab.nodes() {
+        shell(node, "mkdir /var/lib/uploads && echo 1 >/var/lib/uploads/rows")?;
+    }
+    let project = Project::new(lab.node(1), &[("compose.yaml", &compose("h2", "h1"))])?;
+    project.succeeds("deploy", &[])?;
+    project.write("compose.yaml", &compose("h2", "h2"))?;
+    project.fails("deploy", &["the one that shop_web uses on node h2", "do not replace either"]).map(drop)
 }

@@ -131,6 +131,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "deploy_does_not_advise_to_replace_a_copy_that_another_service_uses",
+        options: || Options::for_test(2),
+        run: |lab| data_protection::late_move_of_a_partner(lab),
+        every_client: false,
+    },
+    Scenario {
         name: "deploy_moves_a_stopped_service_and_its_job_to_a_fresh_copy",
         options: || Options::for_test(2),
         run: |lab| data_protection::move_with_a_job(lab),

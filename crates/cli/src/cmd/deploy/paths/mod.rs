@@ -224,10 +224,10 @@ impl PathPlan {
         // No question, because the managers return a removed stack to its node.
         let uneven = moved_directories::find_directory_of_some_nodes(client, stack, deployed, flags.prune).await?;
         print_warnings(uneven.as_slice());
-        print_warnings(moved_directories::find_partner_left_behind(client, stack, deployed).await?.as_slice());
-        let moved = moved_directories::find_move_away_from_data(client, stack, deployed).await?;
+        let mut moved = Vec::from_iter(moved_directories::find_partner_left_behind(client, stack, deployed).await?);
+        moved.extend(moved_directories::find_move_away_from_data(client, stack, deployed).await?);
         if flags.yes {
-            print_warnings(moved.map(|problem| format!("WARNING: {problem}")).as_slice());
+            print_warnings(&Vec::from_iter(moved.iter().map(|problem| format!("WARNING: {problem}"))));
             return Ok(());
         }
         let replaced = replaced_mounts::find_replaced_mount(client, stack, deployed, &self.to_copy).await?;

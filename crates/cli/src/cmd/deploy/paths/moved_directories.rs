@@ -36,7 +36,7 @@ pub(super) async fn find_move_away_from_data(
 ) -> CommandResult<Option<String>> {
     for service in &stack.services {
         for old in predecessors_of(&service.name, stack, deployed) {
-            if let Some(problem) = check_move(client, old, &service.spec).await? {
+            if let Some(problem) = check_move(client, old, &service.spec, deployed).await? {
                 return Ok(Some(problem));
             }
         }
@@ -60,7 +60,12 @@ struct Origin<'a> {
     is_writing: bool,
 }
 
-async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -> CommandResult<Option<String>> {
+async fn check_move(
+    client: &Client,
+    old: &DeployedService,
+    new: &ServiceSpec,
+    deployed: &Deployed,
+) -> CommandResult<Option<String>> {
     let directories = continued_directories(&old.spec, new);
     let Some(named) = newly_named_node(&old.spec, new).filter(|_| !directories.is_empty()) else { return Ok(None) };
     let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
@@ -79,7 +84,20 @@ async fn check_move(client: &Client, old: &DeployedService, new: &ServiceSpec) -
         // Jobs and global services cannot be stopped, so the user could not avoid the question.
         is_writing: is_running && old.spec.mode.replicated.is_some() && !is_rerun_by_update(old),
     };
-    compare_with_origin(client, &origin, new, to, &nodes).await
+    let Some(problem) = compare_with_origin(client, &origin, new, to, &nodes).await? else { return Ok(None) };
+    // The usual advice is to replace the copy, which would take its writes from a service that has moved earlier.
+    let others = deployed.values().filter(|other| other.spec.name != old.spec.name);
+    for partner in others.filter(|other| share_written_directory(&other.spec, new)) {
+        let is_named = named_node(&partner.spec).is_some_and(|name| has_name(to, name));
+        if is_named || fetch_used_nodes(client, partner).await?.contains(&to.id) {
+            return Ok(Some(format!(
+                "Service {} would leave its own copy of a directory for the one that {} uses on node {}. Each may have \
+                 writes that the other lacks, so do not replace either: first add to that one what you need.",
+                new.name, partner.spec.name, to.description.hostname
+            )));
+        }
+    }
+    Ok(Some(problem))
 }
 
 /// Lists the directories of `new` to which `old` writes too, or which take the place of one, as after a rename.
@@ -162,6 +180,13 @@ async fn compare_with_origin(
                      its latest writes. To keep those, run skep service stop {name}, {REPLACE_COPY}."
                 )),
                 Some(original) => match compare_copies(&new.name, directory, (from, &original), (to, &copy)) {
+                    None if is_own(from) && original.is_whole && copy.is_whole && copy.bytes < original.bytes => {
+                        Some(format!(
+                            "Service {name} has {} bytes in {directory} of node {source}, but node {target} has only {}. If \
+                         the copying was interrupted, {REPLACE_COPY}.",
+                            original.bytes, copy.bytes
+                        ))
+                    }
                     None if original.bytes > 0 => find_nested_copy(client, &new.name, directory, from, to).await?,
                     problem => problem,
                 },
@@ -333,8 +358,8 @@ pub(super) async fn find_partner_left_behind(
             // The node of a stopped service is not known here.
             if others.any(|node| used.is_empty() || used.contains(&node.id)) {
                 return Ok(Some(format!(
-                    "WARNING: service {} shares a directory with {}, but does not follow it to another node, and would \
-                     keep its own copy. Give it the constraint for node {named} too",
+                    "Service {} shares a directory with {}, but does not follow it to another node, and would \
+                     keep its own copy. Give it the constraint for node {named} too.",
                     partner.name, service.name
                 )));
             }

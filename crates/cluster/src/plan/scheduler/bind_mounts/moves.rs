@@ -6,7 +6,6 @@ use crate::bind_mount_moves::{find_failed_move, is_on_new_node};
 use crate::bind_mounts::{command_to_name_node, homes_of_service, is_named_by, is_return};
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::tasks::slots::has_exited_on_its_own;
-use crate::plan::updates::progress::{effective_update_config, monitoring_period};
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::bind_mounts::{BindMountHome, BindMountHomes, BindMountMove};
@@ -79,7 +78,8 @@ pub(super) fn follow_move(
     let has_crashed = has_failed && tasks.iter().any(|task| has_exited_on_its_own(task));
     let required = if has_crashed {
         // The tasks before it have ended within one period, so one that outlasts two has been repaired.
-        monitoring_period(&effective_update_config(service)).max(SETTLING_TIME).saturating_mul(2).min(TAKEOVER_TIME)
+        let period = service.spec.update.as_ref().map_or(SETTLING_TIME, |config| config.monitor);
+        period.max(SETTLING_TIME).saturating_mul(2).min(TAKEOVER_TIME)
     } else if has_failed || is_judged {
         TAKEOVER_TIME
     } else {
