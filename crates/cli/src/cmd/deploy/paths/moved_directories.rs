@@ -183,7 +183,7 @@ async fn compare_with_origin(
                     None if is_own(from) && original.is_whole && copy.is_whole && copy.bytes < original.bytes => {
                         Some(format!(
                             "Service {name} has {} bytes in {directory} of node {source}, but node {target} has only {}. If \
-                         the copying was interrupted, {REPLACE_COPY}.",
+                             the copying was interrupted, {REPLACE_COPY}.",
                             original.bytes, copy.bytes
                         ))
                     }
